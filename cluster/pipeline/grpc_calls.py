@@ -31,7 +31,8 @@ STANDARD_PERMISSIONS = {
 
 def name_grpc_method(path: str) -> tuple[str, str]:
     """Returns the default protocol and operation names of the method `/package.Service/Method`."""
-    return HEALTH if path.startswith("/grpc.health.") else "grpc", path.rpartition(".")[2]
+    protocol_name = HEALTH if path.startswith("/grpc.health.") else "grpc"
+    return protocol_name, path.rpartition(".")[2]
 
 
 class GrpcInterceptor:
@@ -68,34 +69,44 @@ class GrpcInterceptor:
         return self._permissions.get(path.rpartition(".")[2])
 
     def operation_of(self, path: str) -> Operation:
-        """Returns the operation of a method that a server has. The empty path stands for all others."""
-        if (operation := self._operations.get(path)) is None:
-            protocol_name, name = self._name_method(path) if path else ("grpc", UNKNOWN)
-            protocol = self._pipeline.protocol(protocol_name)
-            if protocol_name == "grpc" and protocol.fault_support is None:
-                protocol.fault_support = GrpcFaultSupport()
-            protocol.own_counts = self._counts_of(protocol_name)
-            operation = self._operations[path] = protocol.operation(
-                name,
-                self.permission_of(path),
-                is_write=None if path else False,
-                span_name=path.removeprefix("/"),
-                has_own_counts=bool(path),
-            )
+        """Returns the operation of a method that a server has. The empty path stands for all unknown methods."""
+        if (operation := self._operations.get(path)) is not None:
+            return operation
+        is_known = bool(path)
+        protocol_name, name = self._name_method(path) if is_known else ("grpc", UNKNOWN)
+        protocol = self._pipeline.protocol(protocol_name)
+        if protocol_name == "grpc" and protocol.fault_support is None:
+            protocol.fault_support = GrpcFaultSupport()
+        protocol.own_counts = self._counts_of(protocol_name)
+        operation = protocol.operation(
+            name,
+            self.permission_of(path),
+            is_write=None if is_known else False,
+            span_name=path.removeprefix("/"),
+            has_own_counts=is_known,
+        )
+        self._operations[path] = operation
         return operation
 
     def _counts_of(self, protocol: str) -> Callable[[], Iterator[OperationCounts]]:
+        """Returns a function that yields the counts of a protocol's methods. Waiting methods report no latency."""
+
         def counts() -> Iterator[OperationCounts]:
             for path, operation in self._operations.items():
-                if operation.protocol.name == protocol and (series := self.series.get(path)) is not None:
-                    failures = [
-                        (outcome_of_grpc_status(code, operation, cause), code.name, count)
-                        for (code, cause), count in series.failed.items()
-                    ]
-                    waits = series.labels[0] != "unary" or (operation.permission and operation.permission.may_wait)
-                    results = [(OK, "", series.succeeded), *failures]
-                    buckets = () if waits else series.buckets
-                    yield OperationCounts(operation.name, results, COUNTED_BUCKETS_S, buckets, series.seconds)
+                if operation.protocol.name != protocol:
+                    continue
+                series = self.series.get(path)
+                if series is None:
+                    continue
+                failures = [
+                    (outcome_of_grpc_status(code, operation, cause), code.name, count)
+                    for (code, cause), count in series.failed.items()
+                ]
+                results = [(OK, "", series.succeeded), *failures]
+                call_type, *_ = series.labels
+                may_wait = operation.permission is not None and operation.permission.may_wait
+                buckets = series.buckets if call_type == "unary" and not may_wait else ()
+                yield OperationCounts(operation.name, results, COUNTED_BUCKETS_S, buckets, series.seconds)
 
         return counts
 

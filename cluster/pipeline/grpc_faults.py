@@ -64,13 +64,15 @@ class GrpcFaultSupport(FaultSupport):
         codes = tuple(_MESSAGES) if kind == ERROR else ("UNAVAILABLE", "DEADLINE_EXCEEDED")
         if kind == ERROR or operation.permission is None:
             return codes
-        # Such a code tells the method's client that the request had no effect.
+        # A client error code tells the client that the request had no effect, which is false after the execution.
         return [code for code in codes if code not in operation.permission.client_error_codes]
 
     def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
-        if _streams_requests(operation) or (permission := operation.permission) is None:
+        permission = operation.permission
+        if _streams_requests(operation) or permission is None:
             return False
-        return operation.name in self.polls or (permission.logged_resource or permission.resource) is not None
+        find_resource = permission.logged_resource or permission.resource
+        return operation.name in self.polls or find_resource is not None
 
     def status(self, code: str) -> tuple[grpc.StatusCode, str]:
         """Returns the status and the message of one of the `error_codes`."""
@@ -144,15 +146,21 @@ async def execute_with_fault(
 
 def report_message_without_fault(operation: Operation, context: CallContext, message: object) -> None:
     """Reports a message on a request stream, unless `choose_for_message` will report it with its fault."""
-    support = operation.protocol.fault_support if operation.pipeline.fault_injector is not None else None
-    if not (isinstance(support, GrpcFaultSupport) and operation.name in support.streams_with_message_faults):
+    injects_faults = operation.pipeline.fault_injector is not None
+    support = operation.protocol.fault_support if injects_faults else None
+    has_message_faults = isinstance(support, GrpcFaultSupport) and operation.name in support.streams_with_message_faults
+    if not has_message_faults:
         report_message(operation, context, message)
 
 
 async def choose_for_message(context: Any, message: object) -> Fault | None:
     """Returns the fault of a stream's message. The servicer must not wait between reading the message and this call."""
-    operation: Operation | None = getattr(getattr(context, "method", None), "operation", None)
-    if operation is None or (injector := operation.pipeline.fault_injector) is None:
+    method = getattr(context, "method", None)
+    operation: Operation | None = getattr(method, "operation", None)
+    if operation is None:
+        return None
+    injector = operation.pipeline.fault_injector
+    if injector is None:
         return None
     request = GrpcRequest(operation, context)
     request.subject = message
@@ -171,7 +179,8 @@ async def _execute_unary(
         return await _call_servicer(message, context)
     if fault.kind == DELAY:
         size = _request_size(message, context)
-        return await _respond(await fault.run_late(partial(_admit_and_call, request, message, context), size), context)
+        result = await fault.run_late(partial(_admit_and_call, request, message, context), size)
+        return await _respond(result, context)
     if fault.kind not in AFTER_EXECUTION:
         return await support.execute(request, fault, context)
     result = await _call_detached(message, context, context.time_remaining())
@@ -197,7 +206,10 @@ async def _execute_poll(
 ) -> object:
     result = await _call_detached(message, context, context.time_remaining())
     request.response = result.response
-    if result.response is None or (fault := await injector.choose(request)) is None:
+    if result.response is None:
+        return await _respond(result, context)
+    fault = await injector.choose(request)
+    if fault is None:
         return await _respond(result, context)
     return await _withhold(support, request, fault, result, context)
 
@@ -232,7 +244,7 @@ async def _execute_stream(
     try:
         await write_responses(context.method.servicer(message, context), context, before_first_response)
     finally:
-        if fault is not None:
+        if fault is not None:  # No response was intercepted, so the fault had no effect.
             fault.withdraw()
 
 
@@ -243,18 +255,20 @@ async def _call_servicer(message: object, context: CallContext) -> object:
 
 async def _call_detached(message: object, context: CallContext, remaining_s: float | None) -> _Result:
     """Calls a unary servicer with a context of its own, through which it can send nothing to the client."""
+    deadline_s = None if remaining_s is None else asyncio.get_running_loop().time() + remaining_s
     detached = InProcessContext(
         context.method.path,
         cast(Any, context.invocation_metadata() or ()),
         message,
         peer=context.peer(),
-        deadline_s=None if remaining_s is None else asyncio.get_running_loop().time() + remaining_s,
+        deadline_s=deadline_s,
     )
     detached.method = context.method
     detached.principal = context.principal
     detached.client_request = context.client_request
     detached.request_bytes = context.request_bytes
-    detached.client_name = next(iter(context.auth_context().get("x509_common_name", ())), b"").decode()
+    common_names = context.auth_context().get("x509_common_name", ())
+    detached.client_name = next(iter(common_names), b"").decode()
     try:
         return _Result(await _call_servicer(message, detached), detached)
     except grpc.aio.AbortError:

@@ -36,7 +36,9 @@ def outcome_of_grpc_status(code: grpc.StatusCode, operation: Operation, cause: F
     """Returns the outcome that a gRPC status implies for an operation."""
     outcome = _OUTCOMES.get(code, REJECTED)
     if cause is not None:
-        return REJECTED if cause is FailureCause.INVALID_REQUEST and outcome == FAILED else outcome
+        if cause is FailureCause.INVALID_REQUEST and outcome == FAILED:
+            return REJECTED
+        return outcome
     if operation.permission is not None and code.name in operation.permission.client_error_codes:
         return REJECTED
     return outcome
@@ -59,7 +61,8 @@ class GrpcRequest(ClientRequest):
     _has_ended = False
 
     def __init__(self, operation: Operation, context: CallContext) -> None:
-        super().__init__(operation, unquote(context.peer().removeprefix("ipv4:").removeprefix("ipv6:")))
+        peer = context.peer().removeprefix("ipv4:").removeprefix("ipv6:")
+        super().__init__(operation, unquote(peer))
         self._metadata = context.invocation_metadata() or ()
         self.warning = context.warning
         if context.principal is not None:
@@ -99,7 +102,8 @@ class GrpcRequest(ClientRequest):
 def attach_request(operation: Operation, context: CallContext) -> GrpcRequest:
     """Gives a call the request that is finished when it ends. The call may have started while nothing recorded it."""
     request = GrpcRequest(operation, context)
-    if not context.method.path and context.head is not None:
+    is_unknown_method = not context.method.path
+    if is_unknown_method and context.head is not None:
         request.add_resource(context.head.path.partition("?")[0])
     request.attach_to(context)
     return request
@@ -120,8 +124,9 @@ async def write_responses(
     if hasattr(responses, "__await__"):
         await responses
         return
-    async with aclosing(cast(Any, responses if isinstance(responses, AsyncIterator) else _iterate(responses))) as each:
-        async for response in each:
+    iterator: Any = responses if isinstance(responses, AsyncIterator) else _iterate(responses)
+    async with aclosing(iterator):
+        async for response in iterator:
             if before_first is not None:
                 await before_first(response)
                 before_first = None
@@ -157,8 +162,10 @@ def report_stream_error(
     """
     denial = ""
     if (stream := getattr(context, "client_request", None)) is not None:
-        denial, stream.denial = stream.denial, ""  # It concerns this message, and not the stream or a later error.
-    operation = getattr(getattr(context, "method", None), "operation", None)
+        denial = stream.denial
+        stream.denial = ""  # The denial concerns this message, and not the stream or a later error.
+    method = getattr(context, "method", None)
+    operation = getattr(method, "operation", None)
     if operation is None or not operation.pipeline.is_active:
         return
     request = GrpcRequest(operation, context)

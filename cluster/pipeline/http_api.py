@@ -43,7 +43,9 @@ class HttpRequest(ClientRequest):
         """Records the method and the path as the resource of a request that names no operation."""
         path = self.http.target.partition("?")[0]
         if not path.startswith("/") and "://" in path:  # The authority of an absolute URL can contain a password.
-            path = "/" + path.rpartition("@")[2].split("://")[-1].partition("/")[2]
+            without_credentials = path.rpartition("@")[2]
+            host_and_path = without_credentials.split("://")[-1]
+            path = "/" + host_and_path.partition("/")[2]
         self.add_resource(f"{self.http.method} {path}")
 
     def finish_with(self, response: Response) -> Response:
@@ -133,12 +135,14 @@ class HttpApi(ABC, Generic[RequestT]):
 
     def report_rejection(self, error: HttpError, peer: str, http: Request | None) -> None:
         """Records a request that the HTTP server rejected before it called the handler, such as an oversized one."""
-        _finish_rejected(ClientRequest(self.unknown, peer) if http is None else self.describe_rejected(http), error)
+        request = ClientRequest(self.unknown, peer) if http is None else self.describe_rejected(http)
+        _finish_rejected(request, error)
 
 
 def report_unknown_request(unknown: Operation, error: HttpError, peer: str, http: Request | None) -> None:
     """Records a rejected HTTP request that belongs to no `HttpApi`."""
-    _finish_rejected(ClientRequest(unknown, peer) if http is None else HttpRequest(unknown, http), error)
+    request = ClientRequest(unknown, peer) if http is None else HttpRequest(unknown, http)
+    _finish_rejected(request, error)
 
 
 def _finish_rejected(request: ClientRequest, error: HttpError) -> None:

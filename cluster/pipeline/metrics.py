@@ -61,7 +61,7 @@ class RequestMetrics(Interceptor, Collector):
         labels = ("protocol", "operation", "outcome", "code")
         yield labelled_metric_family(CounterMetricFamily, "orrery_requests", text, labels, totals.items())
         text = "Latency of client requests in seconds, except for long polls and streams."
-        yield _histogram_family("orrery_request_seconds", text, labels[:2], latencies)
+        yield _histogram_family("orrery_request_seconds", text, ("protocol", "operation"), latencies)
 
 
 @dataclass(frozen=True, eq=False)
@@ -83,7 +83,8 @@ class MetricAlias(Collector):
 
     def collect(self) -> Iterator[Metric]:
         series = defaultdict[tuple[str, ...], Distribution](lambda: Distribution(self.bounds_s))
-        for operation in chain(self.protocol.operations, *(each.operations for each in self.other_protocols)):
+        protocols = (self.protocol, *self.other_protocols)
+        for operation in chain.from_iterable(protocol.operations for protocol in protocols):
             for key, durations in operation.durations.items():
                 result = Result(*key)
                 if self.includes(operation, result):
@@ -93,6 +94,7 @@ class MetricAlias(Collector):
         if self.bounds_s:
             family = _histogram_family(self.name, self.text, list(self.labels), series)
         else:
+            # A distribution without bounds has a single bucket, which holds the total.
             totals = ((values, durations.counts[0]) for values, durations in series.items())
             family = labelled_metric_family(CounterMetricFamily, self.name, self.text, list(self.labels), totals)
         if self.created_s is not None:
@@ -121,7 +123,8 @@ def code_label(_: Operation, result: Result) -> str:
 def _pipeline_counts(protocol: ClientProtocol) -> Iterator[OperationCounts]:
     for operation in protocol.operations:
         for (outcome, status, code, is_long_poll), durations in operation.durations.items():
-            results = [(outcome, code or (str(status) if status >= 400 else ""), sum(durations.counts))]
+            error_status = str(status) if status >= 400 else ""
+            results = [(outcome, code or error_status, sum(durations.counts))]
             bucket_counts = () if is_long_poll else durations.counts
             yield OperationCounts(operation.name, results, BUCKETS_S, bucket_counts, durations.sum_s)
 

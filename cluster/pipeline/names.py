@@ -14,9 +14,11 @@ class _FormattedRange(str):
 def clip_resource(resource: Resource) -> Resource:
     """Returns a resource of limited size for which `format_resource` returns the same text."""
     if type(resource) is str or type(resource) is bytes:
-        return resource[: NAME_CHARACTERS_MAX + 1]
-    if type(resource) is tuple and any(type(each) is bytes and len(each) > NAME_CHARACTERS_MAX for each in resource):
-        return _FormattedRange(format_resource(resource))
+        return resource[: NAME_CHARACTERS_MAX + 1]  # The extra character makes `clip_name` append its ellipsis.
+    if type(resource) is tuple:
+        has_long_bound = any(type(bound) is bytes and len(bound) > NAME_CHARACTERS_MAX for bound in resource)
+        if has_long_bound:
+            return _FormattedRange(format_resource(resource))
     return resource
 
 
@@ -29,11 +31,14 @@ def format_resource(resource: object) -> str:
     if not isinstance(resource, tuple) or [*map(type, resource)] != [bytes, bytes]:
         return clip_name(str(resource))  # Without users, nothing else has checked the type of a permission's field.
     start, end = resource
-    if end == start + b"\0":
+    is_single_key = end == start + b"\0"
+    if is_single_key:
         return clip_name(start)
-    if start in (b"", b"\0") and not end:
+    is_whole_keyspace = start in (b"", b"\0") and not end
+    if is_whole_keyspace:
         return "*"
-    if start and end and start[:-1] == end[:-1] and start[-1] + 1 == end[-1]:
+    is_prefix = start and end and start[:-1] == end[:-1] and start[-1] + 1 == end[-1]
+    if is_prefix:
         return f"{clip_name(start)}*"
     return f"{clip_name(start)}..{clip_name(end)}"
 

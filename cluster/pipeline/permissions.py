@@ -39,7 +39,9 @@ class Permission:
 
     @property
     def is_write(self) -> bool:
-        return any(action != "read" for action in self.actions) if self.changes_data is None else self.changes_data
+        if self.changes_data is not None:
+            return self.changes_data
+        return any(action != "read" for action in self.actions)
 
     def as_read(self) -> "Permission":
         """Returns this permission for an operation that changes nothing, although it needs more than `read`."""
@@ -80,12 +82,13 @@ class Permission:
         """
         if not isinstance(resource, str):
             return replace(self, resource=resource, kind=kind)
-        read = attrgetter(resource)
-        return replace(
-            self,
-            resource=lambda request: (request[resource] if type(request) is dict else read(request)) or None,
-            kind=kind,
-        )
+        read_attribute = attrgetter(resource)
+
+        def find_resource(request: Any) -> Resource:
+            value = request[resource] if type(request) is dict else read_attribute(request)
+            return value or None
+
+        return replace(self, resource=find_resource, kind=kind)
 
 
 READ = Permission(("read",))

@@ -41,6 +41,7 @@ class RequestLog(Interceptor):
         self._entries: deque[bytes] = deque()
         self._bytes = 0
         self._end = 0
+        """The number of the next entry. Entries are numbered from 0."""
         self._leases: dict[str, tuple[asyncio.TimerHandle, frozenset[Detail]]] = {}
         """The expiry timer and the requested details of each reader that keeps the log recording."""
         self._details: set[Detail] = set()
@@ -57,7 +58,9 @@ class RequestLog(Interceptor):
         self._end_lease(reader)
         if duration_s > 0:
             if len(self._leases) >= LEASES_MAX:
-                self._end_lease(next(iter(self._leases)))
+                oldest_reader = next(iter(self._leases))
+                self._end_lease(oldest_reader)
+            # A duration of 0 ends the lease.
             timer = asyncio.get_running_loop().call_later(duration_s, self.record_for, reader, 0.0)
             self._leases[reader] = timer, details
         self._update_recording()

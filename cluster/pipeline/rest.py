@@ -67,10 +67,12 @@ class RestDispatcher(HttpApi[HttpRequest]):
         """
         method, _, template = route.partition(" ")
         protocol = protocol or self.protocol
+        if is_write is None:
+            is_write = method not in _SAFE_METHODS
         operation = protocol.operation(
             name,
             permission or protocol.pipeline.permissions.get(route),
-            is_write=method not in _SAFE_METHODS if is_write is None else is_write,
+            is_write=is_write,
             span_name=route,
             route=template,
         )
@@ -84,8 +86,10 @@ class RestDispatcher(HttpApi[HttpRequest]):
     def describe_rejected(self, http: Request) -> HttpRequest:
         request = self.begin(http)
         routes, parameters = self.match(self.path_of(http))
-        is_get = http.method == "HEAD" and self.serves_head_as_get
-        if (route := routes.get(http.method) or (routes.get("GET") if is_get else None)) is not None:
+        route = routes.get(http.method)
+        if route is None and http.method == "HEAD" and self.serves_head_as_get:
+            route = routes.get("GET")
+        if route is not None:
             request.operation = route.operation
             if route.operation.pipeline.is_active:
                 self.describe(request, route, parameters)
@@ -94,7 +98,9 @@ class RestDispatcher(HttpApi[HttpRequest]):
     async def serve(self, request: HttpRequest) -> Response:
         routes, parameters = self.match(self.path_of(request.http))
         method = request.http.method
-        route = routes.get(method) or (routes.get("GET") if method == "HEAD" and self.serves_head_as_get else None)
+        route = routes.get(method)
+        if route is None and method == "HEAD" and self.serves_head_as_get:
+            route = routes.get("GET")
         if route is None:
             return await self.serve_unrouted(request, routes)
         request.operation = operation = route.operation
@@ -169,14 +175,16 @@ class ProtectedHandler(RestDispatcher):
         super().__init__(protocol)
         self._handler = handler
         for route in protocol.pipeline.permissions:
-            if " " in route:
+            is_http_route = " " in route  # For example `GET /plans`, as opposed to `Service/Method`.
+            if is_http_route:
                 self.add(route, route.replace(" ", ""), self._call_handler)
 
     async def _call_handler(self, request: HttpRequest, /, **_: str) -> Response:
         # Some handlers treat an encoded slash as a separator, so the client needs that route's permission too.
         path = self.path_of(request.http)
         method = request.http.method
-        if (decoded := path.replace("%2F", "/").replace("%2f", "/")) != path:
+        decoded = path.replace("%2F", "/").replace("%2f", "/")
+        if decoded != path:
             routes, parameters = self.match(decoded)
             if routes:
                 route = routes.get("GET" if method == "HEAD" else method)
