@@ -49,6 +49,7 @@ class ShardState:
     voters: tuple[int, ...]
     size_bytes: int = 0
     joining: int = 0
+    """The node that receives a replica in the current move, or 0."""
     is_moving: bool = False
     has_leader: bool = True
     is_lagging: bool = False
@@ -130,7 +131,10 @@ class _Planner:
     def is_regular(self, shard: ShardState) -> bool:
         """Returns whether a shard has the right number of replicas, each in its own zone on a node that stays."""
         domains = set(map(self._domains.get, shard.voters))
-        return len(domains) == len(shard.voters) == self._replicas and None not in domains and not shard.joining
+        has_right_count = len(shard.voters) == self._replicas
+        is_spread = len(domains) == len(shard.voters)
+        all_stay = None not in domains
+        return has_right_count and is_spread and all_stay and not shard.joining
 
     def _add(self, shard: ShardState, target: int, sources: tuple[int, ...], reason: str) -> None:
         self.plan.moves.append(Move(shard.group, target, sources, reason))
@@ -146,7 +150,8 @@ class _Planner:
         self.decided.add(shard.group)
 
     def _zone_counts(self, voters: Iterable[int], without: int = 0) -> Counter[str]:
-        return Counter(zone for each in voters if each != without and (zone := self._nodes[each].zone))
+        zones = (self._nodes[voter].zone for voter in voters if voter != without)
+        return Counter(zone for zone in zones if zone)
 
     def _is_steady(self, shard: ShardState) -> bool:
         """Returns whether a shard can afford a move that is not a repair."""
@@ -163,9 +168,9 @@ class _Planner:
             return 0, ""
         if len(shard.voters) < self._replicas:
             return 0, "the shard has too few replicas"
-        if dead := [each for each in shard.voters if self._nodes[each].health is Health.DEAD]:
+        if dead := [voter for voter in shard.voters if self._nodes[voter].health is Health.DEAD]:
             return dead[0], "the node is dead"
-        draining = [each for each in shard.voters if self._nodes[each].is_draining]
+        draining = [voter for voter in shard.voters if self._nodes[voter].is_draining]
         return (draining[0], "the node is being removed") if draining else (0, "")
 
     def repair(self, shard: ShardState) -> None:
@@ -189,16 +194,25 @@ class _Planner:
         fewest = min(zones.get(node.zone, 0) for node in candidates)
         best = [node.id for node in candidates if zones.get(node.zone, 0) == fewest]
         if not self._full.isdisjoint(shard.voters):
-            best = [each for each in best if each not in self._receiving_from_full]
-        if ready := [each for each in best if each not in self._receiving and each not in shard.obsolete_copies]:
-            self._add(shard, min(ready, key=self._loads.__getitem__), (source,) if source else (), reason)
+            best = [node_id for node_id in best if node_id not in self._receiving_from_full]
+        ready = [node_id for node_id in best if node_id not in self._receiving and node_id not in shard.obsolete_copies]
+        if ready:
+            target = min(ready, key=self._loads.__getitem__)
+            sources = (source,) if source else ()
+            self._add(shard, target, sources, reason)
         else:
             self._decline(shard, f"{reason}, but the suitable nodes are busy with other moves")
 
     def _most_dispensable(self, voters: Sequence[int]) -> int:
+        """Returns the voter to remove first: a draining one, then one in a crowded zone, then the most loaded."""
         zones = self._zone_counts(voters)
-        nodes = self._nodes
-        return max(voters, key=lambda each: (nodes[each].is_draining, zones[nodes[each].zone] or 1, self._loads[each]))
+
+        def rank(voter: int) -> tuple[bool, int, int]:
+            node = self._nodes[voter]
+            replicas_in_zone = zones[node.zone] or 1  # A node without a zone is its own failure domain.
+            return node.is_draining, replicas_in_zone, self._loads[voter]
+
+        return max(voters, key=rank)
 
     def trim(self, shard: ShardState) -> None:
         if len(shard.voters) <= self._replicas or shard.is_moving:
@@ -215,10 +229,15 @@ class _Planner:
 
     def spread(self, shard: ShardState) -> None:
         zones = self._zone_counts(shard.voters)
-        crowded = max(zones.values(), default=0)
-        if crowded < 2 or shard.is_moving or all(zones[zone] >= crowded - 1 for zone in self._usable_zones):
+        per_zone_max = max(zones.values(), default=0)
+        if per_zone_max < 2 or shard.is_moving:
             return
-        if all(zones[node.zone] >= crowded - 1 for node in self._usable if node.id not in shard.voters):
+        # A move helps only if the target's zone has at least two replicas fewer than the most crowded zone.
+        sparse_zones = {zone for zone in self._usable_zones if zones[zone] < per_zone_max - 1}
+        if not sparse_zones:
+            return
+        has_target = any(node.zone in sparse_zones for node in self._usable if node.id not in shard.voters)
+        if not has_target:
             return
         if self._is_steady(shard):
             self._move_to_best_node(shard, self._most_dispensable(shard.voters), "replicas share a zone")
@@ -235,7 +254,8 @@ class _Planner:
             for source in sources:
                 if loads[source] * (1 - LOAD_MARGIN) <= loads[target.id]:
                     break
-                if (key := (source, target.zone)) not in movable:
+                key = (source, target.zone)
+                if key not in movable:
                     movable[key] = self._movable_shards(source, target.zone)
                 if (shard := self._best_fit(movable[key], source, target.id)) is not None:
                     self._add(shard, target.id, (source,), "the target stores less than the source")
@@ -244,13 +264,18 @@ class _Planner:
 
     def _movable_shards(self, source: int, zone: str) -> list[ShardState]:
         """Returns the shards that can move from a node to a zone without being spread less."""
-        own = self._zones[source]
+        source_zone = self._zones[source]
         zone_of = self._zones.__getitem__
         shards = [shard for shard in self._shards_on[source] if not shard.is_splitting and self._is_steady(shard)]
-        if not zone or zone == own:
+        if not zone or zone == source_zone:
             return shards
-        zones = ((shard, list(map(zone_of, shard.voters))) for shard in shards)
-        return [shard for shard, each in zones if each.count(zone) < (each.count(own) if own else 1)]
+        movable = []
+        for shard in shards:
+            voter_zones = list(map(zone_of, shard.voters))
+            replicas_in_source_zone = voter_zones.count(source_zone) if source_zone else 1
+            if voter_zones.count(zone) < replicas_in_source_zone:
+                movable.append(shard)
+        return movable
 
     def _best_fit(self, shards: Iterable[ShardState], source: int, target: int) -> ShardState | None:
         """Returns the shard whose move best evens out two nodes, if any move is worthwhile."""

@@ -17,6 +17,7 @@ from cluster.placement.local_replicas import LocalReplicas
 from cluster.placement.reports import LeaderReport, NodeReport, Poll, request_report
 from cluster.placement.summary import PlacementSummary, ShardSummary
 from cluster.raft.core import ProposalDropped
+from cluster.raft.core.types import NO_NODE
 from cluster.replica.commands import CommandRefused, encode
 from cluster.replica.interface import NoLeader
 from cluster.replica.member_table import MemberEntry, Placement, SetInitialMembers, SetPlacement
@@ -57,11 +58,15 @@ class PlacementController(Collector):
         self._channel = channel
         self._loop = asyncio.get_running_loop()
         self._responded_s: dict[int, float] = {}
+        """The time of each member's last response, or of the first poll if it has never responded."""
         self._leaderless_since_s: dict[int, float] = {}
         self._throttled_until_s: dict[int, float] = {}
         self._sizes: dict[int, int] = {}
+        """The last reported size in bytes of each shard, by group ID."""
         self._declined: dict[int, str] = {}
+        """The reason for which the last round did not move a shard, by group ID."""
         self._spread_bytes_max = 0
+        """The size above which range shards split so that they can be spread; 0 for no limit."""
         self._moves_started = 0
         self._changed = asyncio.Event()
         view.observers.append(self._changed.set)
@@ -70,7 +75,8 @@ class PlacementController(Collector):
     async def run(self) -> None:
         while True:
             self._changed.clear()
-            if not self._view.table.replicas and len(self._identity.members) <= DEFAULT_REPLICAS:
+            is_enabled = self._view.table.replicas > 0
+            if not is_enabled and len(self._identity.members) <= DEFAULT_REPLICAS:
                 await wait_for_event(self._changed, None)
                 continue
             if not self._is_leader():
@@ -78,7 +84,7 @@ class PlacementController(Collector):
                 self._responded_s.clear()
                 self._leaderless_since_s.clear()
                 self._declined.clear()
-            elif self._view.table.replicas:
+            elif is_enabled:
                 await self._run_round()
             else:
                 with suppress(CommandRefused, NoLeader):
@@ -86,20 +92,20 @@ class PlacementController(Collector):
             await asyncio.sleep(POLL_INTERVAL_S)
 
     def _is_leader(self) -> bool:
-        return (replica := self._view.replica) is not None and replica.leadership.is_self
+        replica = self._view.replica
+        return replica is not None and replica.leadership.is_self
 
     def _member_ids(self) -> tuple[int, ...]:
         return tuple(sorted(self._view.table.present or self._identity.addresses))
 
     async def _poll(self, members: tuple[int, ...]) -> dict[int, NodeReport]:
         poll = Poll(self._spread_bytes_max)
-        own = self._identity.member.id
-        reports = await asyncio.gather(
-            *(
-                self._local.report(poll) if each == own else request_report(self._channel(each), poll)
-                for each in members
-            )
-        )
+        local_id = self._identity.member.id
+        requests = [
+            self._local.report(poll) if member == local_id else request_report(self._channel(member), poll)
+            for member in members
+        ]
+        reports = await asyncio.gather(*requests)
         return {member: report for member, report in zip(members, reports, strict=True) if report is not None}
 
     async def enable(self) -> None:
@@ -107,15 +113,22 @@ class PlacementController(Collector):
         respond and can move replicas. Raises NoLeader.
         """
         members = self._member_ids()
-        reports = {} if self._view.table.replicas else await self._poll(members)
-        if len(reports) < len(members) or self._view.table.replicas:
+        if self._view.table.replicas:
+            return
+        reports = await self._poll(members)
+        was_enabled_meanwhile = self._view.table.replicas > 0
+        if len(reports) < len(members) or was_enabled_meanwhile:
             return
         keeps_all = any(report.keeps_all_replicas for report in reports.values())
-        replicas = self._settings.replicas or max(DEFAULT_REPLICAS, len(members) * keeps_all)
-        shards = {group: replace(each, voters=members) for group, each in _unplaced_shards(reports).items()}
+        default_replicas = max(DEFAULT_REPLICAS, len(members)) if keeps_all else DEFAULT_REPLICAS
+        replicas = self._settings.replicas or default_replicas
+        shards = {group: replace(placement, voters=members) for group, placement in _unplaced_shards(reports).items()}
         zones = {member: report.zone for member, report in reports.items()}
-        founders = {each.id: MemberEntry(each.name, each.peer_address) for each in self._identity.members}
-        if not await self._commit(SetInitialMembers(founders), SetPlacement(0, members, replicas, shards, zones)):
+        founders = {member.id: MemberEntry(member.name, member.peer_address) for member in self._identity.members}
+        is_committed = await self._commit(
+            SetInitialMembers(founders), SetPlacement(0, members, replicas, shards, zones)
+        )
+        if not is_committed:
             raise NoLeader("the placement of replicas was not committed in time")
         _log.info("replicas can now move between nodes", extra={"replicas": replicas})
 
@@ -141,40 +154,48 @@ class PlacementController(Collector):
         if table.version != version or not self._is_leader():
             return
         leaders = _newest_leaders(reports)
-        self._sizes.update((group, report.size_bytes) for group, (_, report) in leaders.items())
-        changes = self._observed_changes(reports, leaders)
+        leader_reports = {group: report for group, (_, report) in leaders.items()}
+        for group, report in leader_reports.items():
+            self._sizes[group] = report.size_bytes
+        changes = self._observed_changes(reports, leader_reports)
         placements = table.shards | changes
         replicas = self._settings.replicas or table.replicas
         nodes = [self._node_state(member, reports) for member in members]
-        shards = [self._shard_state(group, each, leaders.get(group), reports) for group, each in placements.items()]
+        shards = [
+            self._shard_state(group, placement, leader_reports.get(group), reports)
+            for group, placement in placements.items()
+        ]
         spread_bytes_max = self._choose_spread_limit(len(members), replicas)
         plan = plan_moves(nodes, shards, replicas)
         self._log_declined(plan.declined)
         self._summarize(placements, leaders, nodes, replicas)
-        # The members have not yet said which shards exceed a new limit, so a move could copy one that will split.
-        moves = plan.moves if bool(spread_bytes_max) == bool(self._spread_bytes_max) else []
+        # The members have not yet reported which shards exceed a new limit, so a move could copy one that will split.
+        is_limit_toggled = bool(spread_bytes_max) != bool(self._spread_bytes_max)
+        moves = [] if is_limit_toggled else plan.moves
         self._spread_bytes_max = spread_bytes_max
         changes |= {move.group: _apply_move(placements[move.group], move) for move in moves}
         zones = {member: report.zone for member, report in reports.items() if report.zone != table.zones.get(member)}
         is_changed = changes or zones or replicas != table.replicas
-        if is_changed and await self._commit(SetPlacement(version, members, replicas, changes, zones)):
+        if not is_changed:
+            return
+        if await self._commit(SetPlacement(version, members, replicas, changes, zones)):
             for move in moves:
                 self._on_move_started(move)
 
     def _observed_changes(
-        self, reports: Mapping[int, NodeReport], leaders: Mapping[int, tuple[int, LeaderReport]]
+        self, reports: Mapping[int, NodeReport], leader_reports: Mapping[int, LeaderReport]
     ) -> dict[int, Placement]:
         """Returns the placements of the shards that splits have created, and of those whose moves are complete."""
         table = self._view.table
         changes = {}
-        for group, each in _unplaced_shards(reports).items():
+        for group, placement in _unplaced_shards(reports).items():
             if group not in table.shards:
-                voters = tuple(member for member in each.voters if member in table.present)
-                changes[group] = replace(each, voters=voters or self._member_ids())
-        for group, each in table.shards.items():
-            if group in leaders and leaders[group][1].completed_epoch == each.epoch:
-                changes[group] = replace(each, joining=0, leaving=(), epoch=each.epoch + 1)
-                _log.info("a move is complete", extra={"group": group, "nodes": self._names(each.voters)})
+                voters = tuple(member for member in placement.voters if member in table.present)
+                changes[group] = replace(placement, voters=voters or self._member_ids())
+        for group, placement in table.shards.items():
+            if group in leader_reports and leader_reports[group].completed_epoch == placement.epoch:
+                changes[group] = replace(placement, joining=0, leaving=(), epoch=placement.epoch + 1)
+                _log.info("a move is complete", extra={"group": group, "nodes": self._names(placement.voters)})
         return changes
 
     def _node_state(self, member: int, reports: Mapping[int, NodeReport]) -> NodeState:
@@ -192,7 +213,7 @@ class PlacementController(Collector):
             member,
             self._view.table.zones.get(member, "") if report is None else report.zone,
             health,
-            is_draining=any(member in each.draining for each in reports.values()),
+            is_draining=any(member in node_report.draining for node_report in reports.values()),
             is_full=report is not None and report.is_full,
             is_throttled=now_s < self._throttled_until_s.get(member, -inf),
         )
@@ -201,22 +222,24 @@ class PlacementController(Collector):
         self,
         group: int,
         placement: Placement,
-        leader: tuple[int, LeaderReport] | None,
+        leader_report: LeaderReport | None,
         reports: Mapping[int, NodeReport],
     ) -> ShardState:
+        obsolete_copies = [
+            member for member, report in reports.items() if group in report.groups and member not in placement.holders
+        ]
+        warming_up = [voter for voter in placement.voters if voter in reports and group in reports[voter].warming_up]
         return ShardState(
             group,
             placement.voters,
             self._sizes.get(group, 0),
             placement.joining,
             placement.is_moving,
-            has_leader=leader is not None,
-            is_lagging=leader is not None and bool(leader[1].lagging),
-            is_splitting=leader is not None and leader[1].will_split,
-            obsolete_copies=[
-                each for each in reports if group in reports[each].groups and each not in placement.holders
-            ],
-            warming_up=[each for each in placement.voters if each in reports and group in reports[each].warming_up],
+            has_leader=leader_report is not None,
+            is_lagging=leader_report is not None and bool(leader_report.lagging),
+            is_splitting=leader_report is not None and leader_report.will_split,
+            obsolete_copies=obsolete_copies,
+            warming_up=warming_up,
         )
 
     def _choose_spread_limit(self, members: int, replicas: int) -> int:
@@ -225,7 +248,8 @@ class PlacementController(Collector):
             return 0
         if self._sizes.keys() != self._view.table.shards.keys():  # The total is not known.
             return self._spread_bytes_max
-        return max(SPREAD_BYTES_MIN, sum(self._sizes.values()) * replicas // (3 * members))
+        replicated_bytes = sum(self._sizes.values()) * replicas
+        return max(SPREAD_BYTES_MIN, replicated_bytes // (3 * members))
 
     def _on_move_started(self, move: Move) -> None:
         size_bytes = self._sizes.get(move.group, 0)
@@ -254,20 +278,24 @@ class PlacementController(Collector):
         shards = []
         down = {node.id for node in nodes if node.health is not Health.UP}
         now_s = self._loop.time()
-        before = self._leaderless_since_s
-        self._leaderless_since_s = {group: before.get(group, now_s) for group in placements if group not in leaders}
+        previous = self._leaderless_since_s
+        self._leaderless_since_s = {group: previous.get(group, now_s) for group in placements if group not in leaders}
+        required = min(replicas, len(nodes))
         for group, placement in sorted(placements.items()):
             leader, report = leaders.get(group, (0, None))
             holders = set(placement.holders) - {placement.joining}
-            unavailable = holders & down.union(report.lagging if report else ())
+            lagging = report.lagging if report else ()
+            unavailable = holders & down.union(lagging)
             available = len(holders - unavailable)
-            if now_s - self._leaderless_since_s.get(group, now_s) >= ELECTION_S:
+            leaderless_s = now_s - self._leaderless_since_s.get(group, now_s)
+            if leaderless_s >= ELECTION_S:
                 available = min(available, len(holders) // 2)  # Only a leader knows which replicas are recovering.
+            missing = max(0, required - available)
             shard = ShardSummary(
                 group,
                 self._names(tuple(holders)),
                 self._names(tuple(unavailable)),
-                max(0, min(replicas, len(nodes)) - available),
+                missing,
                 names.get(leader, ""),
                 self._sizes.get(group, 0),
                 names.get(placement.joining, ""),
@@ -294,20 +322,27 @@ class PlacementController(Collector):
 
 
 def _unplaced_shards(reports: Mapping[int, NodeReport]) -> dict[int, Placement]:
+    """Returns the reported shards that are not in the table. A report that names a shard's voters takes precedence."""
     shards: dict[int, Placement] = {}
     for report in reports.values():
-        shards |= {group: each for group, each in report.unplaced.items() if each.voters or group not in shards}
+        for group, placement in report.unplaced.items():
+            if placement.voters or group not in shards:
+                shards[group] = placement
     return shards
 
 
 def _newest_leaders(reports: Mapping[int, NodeReport]) -> dict[int, tuple[int, LeaderReport]]:
-    """Returns the leader of each shard, with its report."""
-    led = [(group, (member, each)) for member, report in reports.items() for group, each in report.led.items()]
-    return dict(sorted(led, key=lambda entry: entry[1][1].term))
+    """Returns the leader with the highest term of each shard, with its report, by group ID."""
+    claims = []
+    for member, node_report in reports.items():
+        for group, report in node_report.led.items():
+            claims.append((report.term, group, member, report))
+    claims.sort(key=lambda claim: claim[0])  # By term, so that a later leader overwrites an earlier one.
+    return {group: (member, report) for _, group, member, report in claims}
 
 
 def _apply_move(placement: Placement, move: Move) -> Placement:
-    voters = {*placement.voters, move.target} - {0, *move.sources}
+    voters = {*placement.voters, move.target} - {NO_NODE, *move.sources}
     leaving = {*placement.leaving, *move.sources} - {move.target}
     return replace(
         placement,

@@ -56,16 +56,26 @@ class LocalReplicas:
 
     def groups_in_transit(self) -> set[int]:
         """Returns the shards whose replicas on this member are arriving or leaving."""
-        own = self._identity.member.id
+        member_id = self._identity.member.id
         placements = self._view.table.shards
-        open_shards = ((group, placements.get(group)) for state in self.states for group in state.by_group)
-        return {group for group, each in open_shards if each and (own not in each.voters or own == each.joining)}
+        groups = set()
+        for state in self.states:
+            for group in state.by_group:
+                placement = placements.get(group)
+                if placement is None:
+                    continue
+                is_leaving = member_id not in placement.voters
+                if is_leaving or member_id == placement.joining:
+                    groups.add(group)
+        return groups
 
     def unopened_groups(self) -> list[int]:
         """Returns the shards that this member should hold, and has no replica of."""
-        own = self._identity.member.id
+        member_id = self._identity.member.id
         return [
-            group for state, group, each in self._placements() if own in each.voters and group not in state.by_group
+            group
+            for state, group, placement in self._placements()
+            if member_id in placement.voters and group not in state.by_group
         ]
 
     def _placements(self) -> Iterator[tuple[ShardSet[Any], int, Placement]]:
@@ -82,20 +92,22 @@ class LocalReplicas:
         async with TaskScope("placement") as scope:
             while True:
                 self._changed.clear()
-                may_be_placed = self._view.table.replicas or len(self._identity.members) > DEFAULT_REPLICAS
-                may_be_placed = may_be_placed or any(state.is_sparse for state in self.states)
+                uses_placement = self._view.table.replicas > 0
+                has_spare_members = len(self._identity.members) > DEFAULT_REPLICAS
+                may_be_placed = uses_placement or has_spare_members or any(state.is_sparse for state in self.states)
                 if may_be_placed:
                     await self._follow_table(scope)
                     self._changed.clear()  # A refresh of the table would otherwise start the next one.
                 await wait_for_event(self._changed, CHECK_INTERVAL_S if may_be_placed else None)
 
     async def _follow_table(self, scope: TaskScope) -> None:
-        own = self._identity.member.id
+        member_id = self._identity.member.id
         is_current = False
         if self._view.is_remote or self._obsolete_replicas():
             is_current = await self._try_refresh()
         for state, group, placement in self._placements():
-            if own in placement.voters and group not in state.by_group and group not in self._changing:
+            is_missing = member_id in placement.voters and group not in state.by_group
+            if is_missing and group not in self._changing:
                 self._start(scope, group, state.open_moved_replica(group))
         if is_current:
             for state, group in self._obsolete_replicas():
@@ -109,13 +121,14 @@ class LocalReplicas:
         return False
 
     def _obsolete_replicas(self) -> list[tuple[ShardSet[Any], int]]:
-        # No leader has confirmed the departure of a removed member, if no other member could take its replicas.
-        if (own := self._identity.member.id) in self._view.table.removed:
+        member_id = self._identity.member.id
+        # A removed member keeps its replicas. If no other member could take them, no leader confirmed its departure.
+        if member_id in self._view.table.removed:
             return []
         return [
             (state, group)
             for state, group, placement in self._placements()
-            if own not in placement.holders and group in state.by_group and group not in self._changing
+            if member_id not in placement.holders and group in state.by_group and group not in self._changing
         ]
 
     def _start(self, scope: TaskScope, group: int, change: Coroutine[Any, Any, None]) -> None:
@@ -130,23 +143,27 @@ class LocalReplicas:
                 state.spread_bytes_max = poll.spread_bytes_max or inf
         shards = [(state, shard) for state in self.states for shard in state.shards]
         epochs = await asyncio.gather(*(self._completed_epoch(shard) for _, shard in shards))
-        led = {
-            shard.group: _leader_report(state, shard, epoch)
-            for (state, shard), epoch in zip(shards, epochs, strict=True)
-            if shard.replica.leadership.is_self and shard.group in state.by_group
-        }
-        # The list follows the confirmations, so a completed move comes with all shards that had split off before it.
+        leader_reports = {}
+        for (state, shard), epoch in zip(shards, epochs, strict=True):
+            if shard.replica.leadership.is_self and shard.group in state.by_group:
+                leader_reports[shard.group] = _leader_report(state, shard, epoch)
+        # The shards are listed after the confirmations, so that a report of a completed move includes all shards that
+        # had split off before it.
         known = {group: placement for state in self.states for group, placement in state.known_groups().items()}
+        unplaced = {group: placement for group, placement in known.items() if group not in self._view.table.shards}
         now_s = asyncio.get_running_loop().time()
+        draining = [member for member, until_s in self._draining_until_s.items() if until_s > now_s]
+        open_groups = {group for state in self.states for group in state.by_group}
+        warming_up = [shard.group for state in self.states for shard in state.shards if state.is_warming_up(shard)]
         return NodeReport(
             self._zone,
             self._is_full(),
             self.keeps_all_replicas,
-            [member for member, until_s in self._draining_until_s.items() if until_s > now_s],
-            sorted(self._changing.union(*(state.by_group for state in self.states))),
-            led,
-            {group: placement for group, placement in known.items() if group not in self._view.table.shards},
-            [shard.group for state in self.states for shard in state.shards if state.is_warming_up(shard)],
+            draining,
+            sorted(open_groups | self._changing),
+            leader_reports,
+            unplaced,
+            warming_up,
         )
 
     async def _completed_epoch(self, shard: Shard[Any]) -> int:
@@ -164,6 +181,7 @@ class LocalReplicas:
 
 
 def _has_voters(shard: Shard[Any], placement: Placement) -> bool:
+    """Returns whether this member leads the shard, and its applied configuration has exactly the placement's voters."""
     replica = shard.replica
     is_settled = replica.leadership.is_self and not replica.group.core.has_pending_configuration
     return is_settled and replica.configuration == Configuration(frozenset(placement.voters))

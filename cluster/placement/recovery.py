@@ -54,7 +54,8 @@ async def plan_recovery(
         logs = {survivor.id: survivor.logs[group] for survivor in survivors if group in survivor.logs}
         newest = newest_log(logs)
         sources[group] = next(survivor for survivor in survivors if survivor.id == newest)
-        if not logs[newest].has_majority({member for member, log in logs.items() if log.is_voting}):
+        voting = {member for member, log in logs.items() if log.is_voting}
+        if not logs[newest].has_majority(voting):
             without_majority.append(group)
     if TABLE_GROUP not in sources:
         raise Unrecoverable(f"no replica is left of Raft group {TABLE_GROUP}, which has the table of members")
@@ -65,16 +66,22 @@ async def plan_recovery(
             raise Unrecoverable(f"the replicas of Raft group {TABLE_GROUP} are older than the first move of a shard")
         return RecoveryPlan(sources, without_majority, [], [])
     shards, unapplied = await _follow_splits(table, sources, {*sources, *table.shards, *removed})
-    if lost := sorted({*shards, *table.shards, *removed} - sources.keys()):
+    required = {*shards, *table.shards, *removed}
+    lost = sorted(required - sources.keys())
+    if lost:
         raise Unrecoverable(f"no replica is left of {_describe(lost, table)}")
-    if orphans := sorted(sources.keys() - shards.keys() - {TABLE_GROUP}):
+    orphans = sorted(sources.keys() - shards.keys() - {TABLE_GROUP})
+    if orphans:
         raise Unrecoverable(
             f"shard {orphans[0]} was split off a shard whose surviving replicas are older than the split"
         )
     # An interrupted removal leaves a node that the table has already removed.
     members = {member: entry for member, entry in members.items() if member not in table.removed}
-    if former := [group for group, source in sources.items() if source.id not in members]:
-        raise Unrecoverable(f"the newest replica of Raft group {former[0]} is on a node that has been removed")
+    on_removed_nodes = [group for group, source in sources.items() if source.id not in members]
+    if on_removed_nodes:
+        raise Unrecoverable(
+            f"the newest replica of Raft group {on_removed_nodes[0]} is on a node that has been removed"
+        )
     for group, placement in shards.items():
         voters = _choose_voters(sources[group].id, sources[group].logs[group], members)
         shards[group] = replace(placement, voters=voters, joining=0, leaving=(), epoch=placement.epoch + 1)
@@ -90,11 +97,13 @@ async def _follow_splits(
     unapplied = []
     while pending:
         group = pending.pop()
-        if group not in sources or not (state := shards[group].state):
+        state = shards[group].state
+        if group not in sources or not state:
             continue
-        applied, later = await sources[group].splits(group, f"{state}/{group}")
-        unapplied += [split.child for split in later if split.child not in existing]
-        for split in (*applied, *(split for split in later if split.child in existing)):
+        applied, logged = await sources[group].splits(group, f"{state}/{group}")
+        unapplied += [split.child for split in logged if split.child not in existing]
+        applied_elsewhere = [split for split in logged if split.child in existing]
+        for split in (*applied, *applied_elsewhere):
             shards[split.child] = table.shards.get(split.child) or Placement((), state=state, low=split.key)
             pending.append(split.child)
     return shards, unapplied
@@ -102,7 +111,8 @@ async def _follow_splits(
 
 def _choose_voters(source: int, log: StoredLog, members: Mapping[int, MemberEntry]) -> tuple[int, ...]:
     """Returns the members that should hold a shard. The allocator corrects their number afterwards."""
-    return tuple(sorted({source, *(log.configuration.voters & members.keys())}))
+    remaining_voters = log.configuration.voters & members.keys()
+    return tuple(sorted({source, *remaining_voters}))
 
 
 def _describe(groups: Sequence[int], table: MemberTable) -> str:
@@ -111,10 +121,13 @@ def _describe(groups: Sequence[int], table: MemberTable) -> str:
     for group in groups:
         holders = table.shards[group].holders if group in table.shards else ()
         names = sorted(table.present[member].name for member in holders if member in table.present)
-        by_nodes.setdefault(", ".join(names) or "unknown nodes", []).append(str(group))
-    return "; ".join(
-        f"shard{'s' if shards[1:] else ''} {', '.join(shards)} (last on {nodes})" for nodes, shards in by_nodes.items()
-    )
+        nodes = ", ".join(names) or "unknown nodes"
+        by_nodes.setdefault(nodes, []).append(str(group))
+    descriptions = []
+    for nodes, shards in by_nodes.items():
+        noun = "shards" if len(shards) > 1 else "shard"
+        descriptions.append(f"{noun} {', '.join(shards)} (last on {nodes})")
+    return "; ".join(descriptions)
 
 
 def _table_commands(
@@ -125,7 +138,8 @@ def _table_commands(
 
     def add(command: AddMember | RemoveMember | SetPlacement) -> None:
         command.apply(table)
-        commands.append(ENVELOPE.pack(MEMBERS_VERSION, 0, 0, 0, 0) + encode(command))
+        sessionless_envelope = ENVELOPE.pack(MEMBERS_VERSION, 0, 0, 0, 0)
+        commands.append(sessionless_envelope + encode(command))
 
     # A former member must hold no shard, and must be gone before a new one can take its name.
     add(SetPlacement(table.version, tuple(table.present), table.replicas, shards, {}))
@@ -140,7 +154,9 @@ async def execute_recovery(
     plan: RecoveryPlan, survivors: Sequence[Survivor], commands: Callable[[int, int], Sequence[bytes]]
 ) -> None:
     """Rewrites the survivors' logs. See `force_single_voter` for `commands` and the errors."""
-    terms = {group: max(each.logs[group].term for each in survivors if group in each.logs) for group in plan.sources}
+    terms = {}
+    for group in plan.sources:
+        terms[group] = max(survivor.logs[group].term for survivor in survivors if group in survivor.logs)
 
     def all_commands(group: int, term: int) -> list[bytes]:
         if group == TABLE_GROUP:
@@ -152,5 +168,5 @@ async def execute_recovery(
         behind = [group for group in survivor.logs if plan.sources[group] is not survivor]
         await withhold_votes(survivor.runtime, DIRECTORY, behind)
     for survivor in survivors:
-        own = {group: terms[group] for group, source in plan.sources.items() if source is survivor}
-        await force_single_voter(survivor.runtime, DIRECTORY, survivor.id, all_commands, own)
+        source_terms = {group: terms[group] for group, source in plan.sources.items() if source is survivor}
+        await force_single_voter(survivor.runtime, DIRECTORY, survivor.id, all_commands, source_terms)
