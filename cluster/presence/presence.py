@@ -51,12 +51,12 @@ def endpoint_addresses(members: Iterable[MemberView], service: str, endpoint: st
 
     Member metadata is external input and some strings make a resolver fail, so malformed addresses are skipped.
     """
-    found: list[str] = []
+    addresses: list[str] = []
     for view in members:
         if view.metadata.service == service:
             with contextlib.suppress(ValueError):
-                found.append(check_address(view.metadata.endpoints.get(endpoint, "")))
-    return found
+                addresses.append(check_address(view.metadata.endpoints.get(endpoint, "")))
+    return addresses
 
 
 class Presence:
@@ -121,18 +121,20 @@ class Presence:
         if self._membership is None:
             return []
         digest = self._membership.core.digest
-        cached = self._addresses.get((service, endpoint))
-        if cached is None or cached[0] != digest:
+        cached_digest, addresses = self._addresses.get((service, endpoint), (None, ()))
+        if cached_digest != digest:
             addresses = endpoint_addresses(self._membership.members(), service, endpoint)
-            cached = self._addresses[service, endpoint] = digest, addresses
-        return list(cached[1])
+            self._addresses[service, endpoint] = digest, addresses
+        return list(addresses)
 
     async def wait_for_service(self, service: str, endpoint: str) -> bool:
         """Returns whether a service has a live member, after a short wait if it may be joining."""
         if self.before_discovery is not None:
             await self.before_discovery()
         loop = asyncio.get_running_loop()
-        until_s = loop.time() + (STARTUP_DISCOVERY_S if loop.time() < self._started_s + STARTUP_S else DISCOVERY_S)
+        is_starting = loop.time() < self._started_s + STARTUP_S
+        timeout_s = STARTUP_DISCOVERY_S if is_starting else DISCOVERY_S
+        until_s = loop.time() + timeout_s
         while not self.member_addresses(service, endpoint):
             if self._membership is None or loop.time() >= until_s:
                 return False
@@ -157,8 +159,8 @@ class Presence:
             return False
         finally:
             await client.close()
-        instances = (each.instance for each in response.endpoints)
-        return not any(is_orrery_process(each.id, each.node, each.metadata) for each in instances)
+        instances = (endpoint.instance for endpoint in response.endpoints)
+        return not any(is_orrery_process(instance.id, instance.node, instance.metadata) for instance in instances)
 
     def admin_addresses(self) -> dict[str, str]:
         """Returns the `host:port` of the admin port of this process and of the live members, by their names."""
@@ -167,11 +169,13 @@ class Presence:
     def admin_endpoints(self) -> list[tuple[str, str, str]]:
         """Returns the service, the name and the admin port's `host:port` of this process, and then of each member."""
         members = () if self._membership is None else self._membership.members()
-        return [(self._identity.service, self._identity.node, self._identity.endpoints["admin"])] + [
-            (view.metadata.service, view.metadata.labels.get("node", address), address)
-            for view in members
-            for address in endpoint_addresses([view], view.metadata.service, "admin")
-        ]
+        endpoints = [(self._identity.service, self._identity.node, self._identity.endpoints["admin"])]
+        for view in members:
+            service = view.metadata.service
+            for address in endpoint_addresses([view], service, "admin"):
+                name = view.metadata.labels.get("node", address)
+                endpoints.append((service, name, address))
+        return endpoints
 
     def info_sections(self) -> Mapping[str, object]:
         parts: dict[str, object] = {}
@@ -190,9 +194,9 @@ class Presence:
             )
             self._membership.register_metrics(self._registry)
         if self._settings.enabled and (self._membership is not None or self._settings.endpoints):
-            calls = RegistryClient(self.registry_addresses, net=self._registry_net, random=self._random)
+            client = RegistryClient(self.registry_addresses, net=self._registry_net, random=self._random)
             self._registration = registration = Registration(
-                calls,
+                client,
                 self._identity.to_registry_instance(self._settings.tags),
                 lambda: _to_condition(self._checks()),
                 self._random,
@@ -202,13 +206,13 @@ class Presence:
                 ),
                 polls_condition=False,
             )
-            forgotten = "Successful registrations. More than one means that the registry lost this instance."
+            help_text = "Successful registrations. More than one means that the registry lost this instance."
             ScrapeTimeCollector(
                 self._registry,
                 "orrery_registration_",
                 None,
                 Sample(GAUGE, "registered", "Whether this process is registered.", lambda: registration.is_registered),
-                Sample(COUNTER, "registrations", forgotten, lambda: registration.registrations),
+                Sample(COUNTER, "registrations", help_text, lambda: registration.registrations),
                 Sample(COUNTER, "failures", "Calls to the registry that failed.", lambda: registration.failures),
             )
 
@@ -243,8 +247,10 @@ class Presence:
             await self._registration.report_stopped(DEREGISTER_S_MAX)
         elif self._registration is not None:
             await self._registration.deregister(DEREGISTER_S_MAX)
-        if self._membership is not None and not await self._membership.leave(LEAVE_S_MAX):
-            _log.debug("timed out announcing the shutdown to the other members")
+        if self._membership is not None:
+            is_announced = await self._membership.leave(LEAVE_S_MAX)
+            if not is_announced:
+                _log.debug("timed out announcing the shutdown to the other members")
 
     async def stop(self) -> None:
         """Stops the registration and the membership, even if `start` failed."""
