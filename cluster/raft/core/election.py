@@ -27,24 +27,24 @@ def should_ignore_vote_request(core: RaftState, message: RaftMessage) -> bool:
 
 def may_grant_vote(core: RaftState, message: RaftMessage) -> bool:
     """Returns whether to grant a VOTE or PRE_VOTE of the current term, or a PRE_VOTE of a newer one."""
-    free = (
+    is_vote_available = (
         core.vote == message.source
         or (core.vote == NO_NODE and core.leader == NO_NODE)
         or (message.kind is MessageKind.PRE_VOTE and message.term > core.term)
         or not core.safeguards.vote_once_per_term
     )
-    fresh = not core.safeguards.log_freshness or core.log.is_up_to_date(message.index, message.log_term)
-    return free and fresh
+    is_log_current = not core.safeguards.log_freshness or core.log.is_up_to_date(message.index, message.log_term)
+    return is_vote_available and is_log_current
 
 
 def handle_vote_request(core: RaftState, message: RaftMessage) -> None:
     """Grants or rejects a vote request. Learners also respond, because they may have been promoted without knowing."""
-    pre = message.kind is MessageKind.PRE_VOTE
-    kind = MessageKind.PRE_VOTE_REPLY if pre else MessageKind.VOTE_REPLY
+    is_pre_vote = message.kind is MessageKind.PRE_VOTE
+    kind = MessageKind.PRE_VOTE_REPLY if is_pre_vote else MessageKind.VOTE_REPLY
     if may_grant_vote(core, message):
         # A granted pre-vote carries the requested term, which the candidate has not reached yet.
         core.send(RaftMessage(kind, core.id, message.source, message.term, withheld=core.is_non_voting))
-        if not pre:
+        if not is_pre_vote:
             core.election_elapsed = 0
             core.vote = message.source
     else:

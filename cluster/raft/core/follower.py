@@ -83,7 +83,8 @@ def _forward_to_leader(core: RaftState, message: RaftMessage) -> None:
 
 def _handle_append(core: RaftState, message: RaftMessage) -> None:
     log = core.log
-    if not message.index and not core.tracker.configuration.voters:
+    starts_at_first_entry = message.index == 0
+    if starts_at_first_entry and not core.tracker.configuration.voters:
         # The membership changes in the log are meaningless without the group's initial configuration.
         core.send(replace(make_append_reply(core, message, 0), reject=True))
         return

@@ -11,6 +11,7 @@ class JoinQuorum(NamedTuple):
     """The quorum sizes of the join protocol for a Raft group of a given size."""
 
     others: int
+    """The number of voters other than the joining member."""
     spares: int
     """The number of members that may have lost their disks at one time: the voters minus a majority."""
     registrars: int
@@ -20,16 +21,19 @@ class JoinQuorum(NamedTuple):
     def for_voters(voters: int) -> "JoinQuorum":
         others = voters - 1
         spares = voters - (voters // 2 + 1)
-        return JoinQuorum(others, spares, (others + spares + 1) // 2)
+        # Any two sets of this size share at least `spares` peers.
+        registrars = (others + spares + 1) // 2
+        return JoinQuorum(others, spares, registrars)
 
     def max_false_confirmations(self, lost: int) -> int:
-        """Returns how many peers can wrongly vouch for a member that is not new, given `lost` peers with known data
-        loss.
+        """Returns the number of peers that can wrongly vouch for a member that is not new.
 
         These are the peers that did not record the earlier log, and those that lost their data but have not noticed
-        yet.
+        yet. `lost` is the number of peers with known data loss.
         """
-        return self.others - self.registrars + max(0, self.spares - 1 - lost)
+        unregistered = self.others - self.registrars
+        undetected_losses = max(0, self.spares - 1 - lost)  # The joining member itself is one of the `spares`.
+        return unregistered + undetected_losses
 
 
 class JoinReply(NamedTuple):
@@ -54,8 +58,9 @@ class LogRegistration:
     def missing_peers(self, others: Sequence[int]) -> list[int]:
         """Returns those of the other voters that have not replied, or an empty list if enough of them have."""
         missing = [member for member in others if member not in self.registrars]
-        is_registered = len(others) - len(missing) >= JoinQuorum.for_voters(len(others) + 1).registrars
-        return [] if is_registered else missing
+        replied = len(others) - len(missing)
+        quorum = JoinQuorum.for_voters(len(others) + 1)
+        return [] if replied >= quorum.registrars else missing
 
 
 class JoinRound:
@@ -79,8 +84,9 @@ class JoinRound:
     def proves_new_member(self, answers: Mapping[int, JoinReply]) -> bool:
         """Returns whether `answers`, if all true at one instant, prove that this member had no earlier Raft log."""
         count = Counter(reply.statement for reply in answers.values())
-        misled = self.quorum.max_false_confirmations(count[JoinReplyKind.LOST])
-        return len(self.replies) >= self.quorum.registrars and count[JoinReplyKind.VOUCHED] > misled
+        false_confirmations_max = self.quorum.max_false_confirmations(count[JoinReplyKind.LOST])
+        is_registered = len(self.replies) >= self.quorum.registrars
+        return is_registered and count[JoinReplyKind.VOUCHED] > false_confirmations_max
 
     @property
     def stable_replies(self) -> dict[int, JoinReply]:
@@ -95,7 +101,8 @@ class JoinRound:
         the group is not new; two empty members of three could otherwise vouch for each other and outvote that peer.
         """
         has_blank = any(reply.statement is JoinReplyKind.BLANK for reply in self.replies.values())
-        return len(self.replies) >= self.quorum.registrars and (has_blank or self.is_quorum_impossible)
+        is_registered = len(self.replies) >= self.quorum.registrars
+        return is_registered and (has_blank or self.is_quorum_impossible)
 
     @property
     def is_quorum_impossible(self) -> bool:

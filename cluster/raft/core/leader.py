@@ -33,7 +33,8 @@ def step_leader(core: RaftState, message: RaftMessage) -> None:
         return
     if kind is not MessageKind.APPEND_REPLY and kind is not MessageKind.HEARTBEAT_REPLY:
         return
-    if message.log_id != progress.log_id or message.withheld is progress.counts:
+    is_voting_changed = message.withheld == progress.counts  # Normally, exactly one of the two is true.
+    if message.log_id != progress.log_id or is_voting_changed:
         if not recovery.reconcile_log_id(core, message, progress):
             return
         advance_commit(core)
@@ -75,8 +76,10 @@ def _replicate(core: RaftState, member: int, progress: Progress) -> None:
         has_entries = previous < last and not progress.is_paused
         is_due = probing or has_entries or progress.must_send
         # A new commit index alone also justifies a message, unless the in-flight window is full.
-        if not is_due and (progress.sent_commit >= min(log.committed, previous) or progress.is_paused):
-            return
+        if not is_due:
+            knows_commit = progress.sent_commit >= min(log.committed, previous)
+            if knows_commit or progress.is_paused:
+                return
         try:
             previous_term = log.term(previous)
             entries = log.entries(progress.next, last + 1, config.entries_bytes_per_message_max) if has_entries else []
@@ -126,7 +129,7 @@ def _on_append_rejected(core: RaftState, message: RaftMessage, progress: Progres
     probe = message.reject_hint
     if message.log_term > 0:
         # Skip local entries with a newer term than the follower's hint, as the follower did for its own.
-        probe = core.log.find_conflict_by_term(message.reject_hint, message.log_term)[0]
+        probe, _ = core.log.find_conflict_by_term(message.reject_hint, message.log_term)
     if progress.on_rejected(message.index, probe):
         if progress.state is ProgressState.REPLICATE:
             progress.become_probe()
@@ -139,12 +142,14 @@ def _on_append_acknowledged(core: RaftState, message: RaftMessage, progress: Pro
         # A follower cannot have entries beyond the leader's log. A faulty peer must not move the commit index.
         return
     advanced = progress.on_acknowledged(message.index)
-    if not advanced and not (progress.state is ProgressState.PROBE and message.index == progress.match):
+    confirms_probe = progress.state is ProgressState.PROBE and message.index == progress.match
+    if not advanced and not confirms_probe:
         return
     core.replication_due = True
     if progress.state is ProgressState.REPLICATE:
         progress.inflights.free_through(message.index)
     elif progress.state is ProgressState.PROBE or progress.match + 1 >= core.log.first_index:
+        # The probe succeeded, or a follower in the SNAPSHOT state can now continue from the leader's log.
         progress.become_replicate()
     if advanced:
         if message.index > core.log.committed:
@@ -262,15 +267,14 @@ def _confirms_own_read(core: RaftState, message: RaftMessage) -> bool:
     round anyway, because the round also detects lost APPENDs.
     """
     progress = core.tracker.progress.get(message.source)
-    return (
-        message.log_term == core.term
-        and message.commit >= core.log.committed
-        and core.committed_in_term
-        and progress is not None
-        and progress.counts
-        and progress.log_id == message.log_id
-        and core.quorum_index({core.id: 1, message.source: 1}) == 1
-    )
+    if progress is None or not core.committed_in_term:
+        return False
+    is_current = message.log_term == core.term and message.commit >= core.log.committed
+    counts_in_quorum = progress.counts and progress.log_id == message.log_id
+    if not is_current or not counts_in_quorum:
+        return False
+    # The two members form a quorum if their acknowledgements alone confirm a heartbeat round.
+    return core.quorum_index({core.id: 1, message.source: 1}) == 1
 
 
 def complete_confirmed_reads(core: RaftState) -> None:
@@ -320,7 +324,8 @@ def start_leadership_transfer(core: RaftState, target: int) -> None:
         return
     core.election_elapsed = 0
     core.transfer_target = target
-    progress.must_send = progress.must_send or progress.match < core.log.last_index
+    if progress.match < core.log.last_index:
+        progress.must_send = True
     core.replication_due = True
     _finish_transfer_if_caught_up(core)
 
@@ -330,6 +335,7 @@ def send_timeout_now_to_best_voter(core: RaftState) -> None:
     voters = core.tracker.voters_except(core.id)
     if voters:
         progress = core.tracker.progress
+        # A recovering member ranks last.
         best = max(voters, key=lambda member: progress[member].match if progress[member].counts else -1)
         core.outbox.append(RaftMessage(MessageKind.TIMEOUT_NOW, core.id, best, core.term))
 

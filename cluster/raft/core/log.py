@@ -32,6 +32,7 @@ class RaftLog:
         self.applied = applied
         self._applying_bytes_max = applying_bytes_max
         self._applying: deque[tuple[int, int]] = deque()
+        """The last index and the size in bytes of each batch that is delivered but not yet applied."""
         self._applying_bytes = 0
 
     @property
@@ -93,13 +94,14 @@ class RaftLog:
         if unstable.snapshot is not None:
             raise LogCompacted(f"entries from {low}: the log starts at {self.first_index}")
         stable = self.storage.entries(low, min(high, offset), bytes_max)
-        if high <= offset or len(stable) < offset - low:
+        is_cut_by_limit = len(stable) < offset - low
+        if high <= offset or is_cut_by_limit:
             return stable
-        left = bytes_max - entries_bytes(stable)
+        remaining_bytes = bytes_max - entries_bytes(stable)
         tail = unstable.entries[: high - offset]
-        if left <= 0 or entries_bytes(tail[:1]) > left:
+        if remaining_bytes <= 0 or entries_bytes(tail[:1]) > remaining_bytes:
             return stable
-        return stable + limit_entries_size(tail, left)
+        return stable + limit_entries_size(tail, remaining_bytes)
 
     def append(self, entries: Sequence[LogEntry]) -> None:
         """Appends entries, replacing any suffix from the first one's index. Raises RaftInvariantViolation if that is
@@ -150,9 +152,11 @@ class RaftLog:
                 low = middle
             else:
                 high = middle - 1
-        found = self.term(low)
-        # Even the compaction point may have too high a term, and earlier terms are unknown.
-        return (low, found) if found <= term else (max(low - 1, 0), 0)
+        low_term = self.term(low)
+        if low_term <= term:
+            return low, low_term
+        # Even the compaction point has too high a term, and earlier terms are unknown.
+        return max(low - 1, 0), 0
 
     def commit_to(self, index: int) -> bool:
         """Moves the commit index forward. Returns whether it moved. Raises RaftInvariantViolation beyond the log's
@@ -173,7 +177,8 @@ class RaftLog:
 
     def on_write_finished(self, number: int) -> None:
         """Records that the log entries and snapshot of the `Ready` batch numbered `number` are durable."""
-        self.delivered = max(self.delivered, self.unstable.finish_write(number))
+        snapshot_index = self.unstable.finish_write(number)
+        self.delivered = max(self.delivered, snapshot_index)
 
     @property
     def has_entries_to_apply(self) -> bool:
@@ -204,11 +209,15 @@ class RaftLog:
         if index > self.delivered:
             raise ValueError(f"{index} was reported as applied, but only {self.delivered} was handed out")
         self.applied = index
-        done = 0
-        while self._applying and self._applying[0][0] <= index:
-            done += self._applying.popleft()[1]
-        self._applying_bytes -= done
-        return done
+        applied_bytes = 0
+        while self._applying:
+            last_index, size = self._applying[0]
+            if last_index > index:
+                break
+            self._applying.popleft()
+            applied_bytes += size
+        self._applying_bytes -= applied_bytes
+        return applied_bytes
 
     def describe(self) -> str:
         return (

@@ -88,11 +88,8 @@ class ProgressTracker:
         return member in self.configuration.voters or member in self.configuration.voters_outgoing
 
     def is_only_voter(self, member: int) -> bool:
-        return (
-            len(self.configuration.voters) == 1
-            and member in self.configuration.voters
-            and not (self.configuration.voters_outgoing)
-        )
+        voters = self.configuration.voters
+        return len(voters) == 1 and member in voters and not self.configuration.voters_outgoing
 
     def voters_except(self, member: int) -> list[int]:
         """Returns all incoming and outgoing voters except `member`, sorted."""

@@ -19,15 +19,12 @@ def is_quiescent(core: RaftState) -> bool:
     if core.role is not Role.LEADER:
         return not core.lease_left
     last = core.log.last_index
-    return (
-        core.transfer_target == NO_NODE
-        and not core.reads
-        and not core.tracker.configuration.learners
-        and core.log.committed == last
-        and all(
-            progress.counts and progress.match == last and progress.state is ProgressState.REPLICATE
-            for progress in core.tracker.progress.values()
-        )
+    is_busy = core.transfer_target != NO_NODE or core.reads or core.tracker.configuration.learners
+    if is_busy or core.log.committed != last:
+        return False
+    return all(
+        progress.counts and progress.match == last and progress.state is ProgressState.REPLICATE
+        for progress in core.tracker.progress.values()
     )
 
 
@@ -40,7 +37,8 @@ def skippable_ticks(core: RaftState) -> int:
     config = core.config
     if core.role is not Role.LEADER:
         # Heartbeats are not aligned with ticks, so one that is on time can arrive just after `heartbeat_ticks` ticks.
-        return max(0, min(config.heartbeat_ticks + 1, config.election_ticks - 1) - core.election_elapsed)
+        overdue_ticks = min(config.heartbeat_ticks + 1, config.election_ticks - 1)
+        return max(0, overdue_ticks - core.election_elapsed)
     before_check = config.election_ticks - core.election_elapsed - 1
     return before_check + config.election_ticks if _have_all_replied(core) else before_check
 
@@ -64,11 +62,10 @@ def make_heartbeats(core: RaftState) -> list[RaftMessage]:
 
 
 def needs_heartbeat_replies(core: RaftState) -> bool:
-    """Returns whether a follower has yet to reply for the next quorum check, or that check precedes the heartbeat after
-    this one.
-    """
+    """Returns whether the quorum check is due within a heartbeat interval, or a follower has yet to reply for it."""
     config = core.config
-    return core.election_elapsed + config.heartbeat_ticks >= config.election_ticks or not _have_all_replied(core)
+    is_check_imminent = core.election_elapsed + config.heartbeat_ticks >= config.election_ticks
+    return is_check_imminent or not _have_all_replied(core)
 
 
 def start_heartbeat_interval(core: RaftState, *, request_replies: bool) -> None:
@@ -96,7 +93,8 @@ def step(core: RaftState, message: RaftMessage, responses: list[RaftMessage]) ->
     """Handles a heartbeat or heartbeat reply that only shows that its sender is alive, and appends any response to
     `responses`. Returns False, without changing any state, for every other message.
     """
-    if message.term != core.term or message.target != core.id or message.reject:
+    is_sender_busy = message.reject  # Heartbeats and their replies use the field for this purpose.
+    if message.term != core.term or message.target != core.id or is_sender_busy:
         return False
     if core.role is Role.FOLLOWER:
         is_heartbeat = message.kind is MessageKind.HEARTBEAT and message.source == core.leader
@@ -109,7 +107,8 @@ def step(core: RaftState, message: RaftMessage, responses: list[RaftMessage]) ->
     progress = core.tracker.progress.get(message.source)
     if message.kind is not MessageKind.HEARTBEAT_REPLY or progress is None or message.source == core.id:
         return False
-    if message.context or message.withheld or message.log_id != progress.log_id:
+    confirms_reads = message.context != b""
+    if confirms_reads or message.withheld or message.log_id != progress.log_id:
         return False
     progress.recent_active = True
     progress.probe_sent = False

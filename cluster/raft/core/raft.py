@@ -27,7 +27,6 @@ from cluster.raft.core.types import (
     MessageKind,
     RaftMessage,
     Ready,
-    RecoveryStage,
     RecoveryState,
     Role,
     SoftState,
@@ -93,7 +92,7 @@ class Raft:
         self._last_soft_state = SoftState(NO_NODE, Role.FOLLOWER)
         self._inflight: deque[tuple[int, int, int]] = deque()
         """The number, term and vote of each Ready that is not persisted yet."""
-        self._number = 0
+        self._last_ready_number = 0
         if self._core.is_non_voting:
             recovery.start_recovery(self._core)
 
@@ -114,8 +113,8 @@ class Raft:
         Pass a SNAPSHOT only after its state has been received completely. Raises RaftInvariantViolation.
         """
         core = self._core
-        is_request = message.kind in (MessageKind.VOTE, MessageKind.PRE_VOTE)
-        if is_request and core.may_have_lost_votes:
+        is_vote_request = message.kind in (MessageKind.VOTE, MessageKind.PRE_VOTE)
+        if is_vote_request and core.may_have_lost_votes:
             return
         if message.kind is MessageKind.JOIN:
             recovery.handle_join(core, message)
@@ -126,16 +125,17 @@ class Raft:
         if message.term > core.term:
             if message.term - core.term > TERMS_AHEAD_MAX:
                 return
-            if is_request and election.should_ignore_vote_request(core, message):
+            if is_vote_request and election.should_ignore_vote_request(core, message):
                 return
             if not self._is_exempt_from_term_update(message):
-                core.become_follower(message.term, message.source if message.kind in LEADER_ONLY else NO_NODE)
-        elif 0 < message.term < core.term:
+                new_leader = message.source if message.kind in LEADER_ONLY else NO_NODE
+                core.become_follower(message.term, new_leader)
+        elif 0 < message.term < core.term:  # Term 0 marks a message without a term.
             self._handle_stale_term(message)
             return
         if message.kind in VOTE_REPLIES and core.role is not Role.LEADER:
             election.commit_from_vote_rejection(core, message)
-        if is_request:
+        if is_vote_request:
             election.handle_vote_request(core, message)
         elif core.role is Role.LEADER:
             leader.step_leader(core, message)
@@ -152,14 +152,12 @@ class Raft:
         """Returns whether the announced snapshot may replace this member's state. Call it before receiving the data."""
         core = self._core
         meta = message.snapshot
-        return (
-            message.kind is MessageKind.SNAPSHOT
-            and meta is not None
-            and bool(meta.configuration.voters)
-            and meta.term <= message.term
-            and 0 <= message.term - core.term <= TERMS_AHEAD_MAX
-            and meta.index - core.log.last_index <= ENTRIES_AHEAD_MAX
-        )
+        if message.kind is not MessageKind.SNAPSHOT or meta is None:
+            return False
+        is_well_formed = bool(meta.configuration.voters) and meta.term <= message.term
+        is_term_plausible = 0 <= message.term - core.term <= TERMS_AHEAD_MAX
+        is_index_plausible = meta.index - core.log.last_index <= ENTRIES_AHEAD_MAX
+        return is_well_formed and is_term_plausible and is_index_plausible
 
     @staticmethod
     def _is_exempt_from_term_update(message: RaftMessage) -> bool:
@@ -330,20 +328,21 @@ class Raft:
         """Returns the work accumulated since the last call. `report_persisted` must be called for every Ready."""
         core = self._core
         self._prepare_ready()
-        self._number = number = self._number + 1
+        self._last_ready_number += 1
+        number = self._last_ready_number
         log = core.log
         hard = self._last_hard_state
         soft = self._last_soft_state
         ready = Ready(number)
         if core.leader != soft.leader or core.role is not soft.role:
             ready.soft_state = self._last_soft_state = SoftState(core.leader, core.role)
-        has_promise = core.term != hard.term or core.vote != hard.vote
-        if has_promise or log.committed != hard.commit:
+        has_new_term_or_vote = core.term != hard.term or core.vote != hard.vote
+        if has_new_term_or_vote or log.committed != hard.commit:
             ready.hard_state = self._last_hard_state = HardState(core.term, core.vote, log.committed)
         ready.entries, ready.snapshot = log.unstable.begin_write(number)
         if core.recovery_state is not self._last_recovery_state:
             ready.standing = self._last_recovery_state = core.recovery_state
-        ready.has_promise = has_promise or ready.standing is not None or ready.snapshot is not None
+        ready.has_promise = has_new_term_or_vote or ready.standing is not None or ready.snapshot is not None
         ready.must_sync = bool(ready.entries) or ready.has_promise
         if log.delivered < log.committed:
             ready.committed = log.take_committed()
@@ -358,8 +357,10 @@ class Raft:
 
         Call it for every Ready, in order. Raises ValueError if called out of order.
         """
-        if not self._inflight or self._inflight[0][0] != ready.number:
-            expected = self._inflight[0][0] if self._inflight else None
+        expected = None
+        if self._inflight:
+            expected, _, _ = self._inflight[0]
+        if ready.number != expected:
             raise ValueError(f"Ready {ready.number} cannot be persisted now; the next one is {expected}")
         number, term, vote = self._inflight.popleft()
         core = self._core
@@ -373,12 +374,10 @@ class Raft:
     def report_applied(self, index: int) -> None:
         """Records that entries up to `index` are applied. Raises ValueError if they were not yet delivered."""
         core = self._core
-        core.uncommitted_bytes = max(0, core.uncommitted_bytes - core.log.mark_applied(index))
-        if (
-            core.role is Role.LEADER
-            and core.tracker.configuration.auto_leave
-            and core.log.applied >= core.pending_configuration_index
-        ):
+        applied_bytes = core.log.mark_applied(index)
+        core.uncommitted_bytes = max(0, core.uncommitted_bytes - applied_bytes)
+        must_leave_joint = core.role is Role.LEADER and core.tracker.configuration.auto_leave
+        if must_leave_joint and core.log.applied >= core.pending_configuration_index:
             # Exempt from the limits, so that a busy group does not stay in a joint configuration.
             core.append_entry(EntryKind.CONFIGURATION, encode(ConfigurationChange()))
             core.pending_configuration_index = core.log.last_index
@@ -490,11 +489,9 @@ class Raft:
     def describe(self) -> str:
         """Returns a multi-line summary of the Raft state for debugging, with one line per member on a leader."""
         core = self._core
-        stage = (
-            f" {core.recovery_state.stage.name.lower()}"
-            if core.recovery_state.stage is not RecoveryStage.SETTLED
-            else ""
-        )
+        stage = ""
+        if core.is_non_voting:
+            stage = f" {core.recovery_state.stage.name.lower()}"
         lines = [
             f"{core.id}: {core.role.name.lower()} term={core.term} vote={core.vote} leader={core.leader}{stage}",
             f"log: {core.log.describe()}",

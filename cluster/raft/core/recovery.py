@@ -26,7 +26,7 @@ unanimous election, so that the most recent log wins after all members lose powe
 
 from cluster.raft.core.join import JoinReply, JoinRound
 from cluster.raft.core.progress import Progress
-from cluster.raft.core.state import RaftState
+from cluster.raft.core.state import NO_BARRIER, RaftState
 from cluster.raft.core.types import NO_NODE, JoinReplyKind, MessageKind, RaftMessage, RecoveryStage
 
 RETRY_TICKS_MIN = 2
@@ -146,7 +146,7 @@ def handle_join_reply(core: RaftState, message: RaftMessage) -> None:
         return
     join_round.replies[message.source] = JoinReply(reply_kind, message.log_id)
     if join_round.must_recover:
-        _become_recovering(core, 0)
+        _become_recovering(core, known_id=0)
     elif join_round.proves_new_member(join_round.stable_replies):
         finish_recovery(core)
     elif join_round.proves_new_member(join_round.replies):
@@ -167,16 +167,16 @@ def _increase_log_id_above(core: RaftState, known_id: int) -> None:
     """Raises this log's ID above `known_id`, the ID of an earlier log that was created under a faster clock."""
     if core.recovery_state.log_id <= known_id:
         random_bits = core.recovery_state.log_id & ((1 << LOG_ID_CLOCK_SHIFT) - 1)
-        log_id = (((known_id >> LOG_ID_CLOCK_SHIFT) + 1) << LOG_ID_CLOCK_SHIFT) | random_bits
+        timestamp = (known_id >> LOG_ID_CLOCK_SHIFT) + 1
+        log_id = (timestamp << LOG_ID_CLOCK_SHIFT) | random_bits
         core.recovery_state = core.recovery_state._replace(log_id=log_id)
 
 
 def handle_recover_reply(core: RaftState, message: RaftMessage) -> None:
     """Handles the leader's reply to RECOVER, which names the log entry that this member needs before voting."""
-    if core.recovery_state.stage not in (
-        RecoveryStage.RECOVERING,
-        RecoveryStage.BEHIND,
-    ) or message.context != _encode_number(core.recovery_state.log_id):
+    if core.recovery_state.stage not in (RecoveryStage.RECOVERING, RecoveryStage.BEHIND):
+        return
+    if message.context != _encode_number(core.recovery_state.log_id):
         return
     if message.reject:
         _increase_log_id_above(core, message.reject_hint)
@@ -194,23 +194,24 @@ def maybe_finish_recovery(core: RaftState) -> None:
     """
     if core.join_round is not None and not core.tracker.configuration.voters.issuperset(core.join_round.others):
         # Some queried peers were removed and may never respond. A group whose members have changed is not new.
-        _become_recovering(core, 0)
+        _become_recovering(core, known_id=0)
     index, term = core.barrier
     if not index or core.recovery_state.stage is RecoveryStage.JOINING:
         return
     is_committed = index <= core.log.committed
-    if (is_committed or core.recovery_state.stage is RecoveryStage.BEHIND) and core.log.matches(index, term):
+    may_finish = is_committed or core.recovery_state.stage is RecoveryStage.BEHIND
+    if may_finish and core.log.matches(index, term):
         if not _missing_registrars(core):
             finish_recovery(core)
     elif is_committed:
-        core.barrier = (0, 0)
+        core.barrier = NO_BARRIER
 
 
 def finish_recovery(core: RaftState) -> None:
     """Ends log recovery, so that the member votes and counts in quorums again."""
     core.recovery_state = core.recovery_state._replace(stage=RecoveryStage.SETTLED)
     core.join_round = None
-    core.barrier = (0, 0)
+    core.barrier = NO_BARRIER
     # Other members finish at about the same time, and could not yet vote for an immediate campaign.
     core.election_elapsed = 0
 
@@ -231,11 +232,12 @@ def describe(core: RaftState) -> str:
         return "a power loss may have dropped the newest entries; waiting to catch up with a leader"
     if not core.tracker.configuration.voters:
         return "joining; waiting for a leader to send the log"
-    if not core.barrier[0]:
+    barrier_index, _ = core.barrier
+    if not barrier_index:
         return "the log was lost; waiting for the other members to elect a leader"
-    if core.log.committed >= core.barrier[0] and _missing_registrars(core):
+    if core.log.committed >= barrier_index and _missing_registrars(core):
         return "the log was lost and has been rebuilt; waiting for more members to record its ID"
-    return f"the log was lost; rebuilding it from the leader: {core.log.committed} of {core.barrier[0]} entries"
+    return f"the log was lost; rebuilding it from the leader: {core.log.committed} of {barrier_index} entries"
 
 
 # The peers' side
@@ -243,18 +245,21 @@ def describe(core: RaftState) -> str:
 
 def handle_join(core: RaftState, message: RaftMessage) -> None:
     """Handles a JOIN: records the sender's log ID, and responds with a `JoinReplyKind` once that is durable."""
-    standing = core.recovery_state
-    known = dict(standing.known)
+    recovery_state = core.recovery_state
+    known = dict(recovery_state.known)
     recorded = known.setdefault(message.source, message.log_id)
     if recorded != message.log_id or message.source not in core.tracker.progress:
         reply_kind = JoinReplyKind.OTHER
     else:
-        if len(known) > len(standing.known):
-            core.recovery_state = standing._replace(known=tuple(sorted(known.items())))
-        if standing.complete:
+        is_first_join = len(known) > len(recovery_state.known)
+        if is_first_join:
+            core.recovery_state = recovery_state._replace(known=tuple(sorted(known.items())))
+        if recovery_state.complete:
             reply_kind = JoinReplyKind.VOUCHED
+        elif recovery_state.stage is RecoveryStage.RECOVERING:
+            reply_kind = JoinReplyKind.LOST
         else:
-            reply_kind = JoinReplyKind.LOST if standing.stage is RecoveryStage.RECOVERING else JoinReplyKind.BLANK
+            reply_kind = JoinReplyKind.BLANK
     core.send(
         RaftMessage(
             MessageKind.JOIN_REPLY,
@@ -263,7 +268,7 @@ def handle_join(core: RaftState, message: RaftMessage) -> None:
             index=reply_kind,
             reject_hint=recorded if reply_kind is JoinReplyKind.OTHER else 0,
             context=message.context,
-            log_id=standing.log_id,
+            log_id=recovery_state.log_id,
         )
     )
     join_round = core.join_round
@@ -279,7 +284,8 @@ def handle_recover(core: RaftState, message: RaftMessage, progress: Progress) ->
     elif message.log_id == progress.log_id and progress.counts:
         return  # A delayed request from before the member finished recovery.
     reject = message.log_id < progress.log_id
-    if not reject and progress.barrier <= message.index:
+    needs_new_barrier = progress.barrier <= message.index  # `index` is the sender's commit index.
+    if not reject and needs_new_barrier:
         core.append_commands((b"",))
         progress.barrier = core.log.last_index
     progress.recent_active = True

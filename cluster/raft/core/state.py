@@ -36,6 +36,9 @@ that entry and the candidate campaigns again in the same term, a vote granted be
 log.
 """
 
+NO_BARRIER = (0, 0)
+"""The value of `RaftState.barrier` while no leader has named an entry to wait for."""
+
 
 class RaftState:
     """The Raft state of one member of a Raft group. Private to this package."""
@@ -60,9 +63,10 @@ class RaftState:
         self.vote = vote
         self.recovery_state = standing
         self.join_round: JoinRound | None = None
+        """The replies to this member's JOIN requests while it is JOINING; otherwise None."""
         self.registration = LogRegistration(standing.log_id)
-        self.barrier = (0, 0)
-        """The index and term of the log entry that this member waits for during recovery; index 0 if unknown."""
+        self.barrier = NO_BARRIER
+        """The index and term of the log entry that this member waits for during recovery."""
         self.recovery_elapsed = self.recovery_retry_ticks = 0
         """The ticks since this member's last recovery request, and the ticks to wait before it retries."""
         self.role = Role.FOLLOWER
@@ -156,10 +160,10 @@ class RaftState:
         self._reset_for_term(self.term)
         self.role = Role.LEADER
         self.leader = self.id
-        own = self.tracker.progress[self.id]
-        own.match = self.log.stable_index
-        own.become_replicate()
-        own.recent_active = True
+        progress = self.tracker.progress[self.id]
+        progress.match = self.log.stable_index
+        progress.become_replicate()
+        progress.recent_active = True
         # The uncommitted tail may contain a membership change. Assuming so instead of scanning costs at most one
         # rejected proposal.
         self.pending_configuration_index = self.log.last_index
@@ -169,10 +173,10 @@ class RaftState:
 
     def append_commands(self, commands: Sequence[bytes]) -> None:
         start = self.log.last_index + 1
-        term = self.term
-        self._append_as_leader(
-            list(map(LogEntry, range(start, start + len(commands)), repeat(term), repeat(EntryKind.COMMAND), commands))
-        )
+        indexes = range(start, start + len(commands))
+        # `map` builds the entries without a Python-level loop.
+        entries = list(map(LogEntry, indexes, repeat(self.term), repeat(EntryKind.COMMAND), commands))
+        self._append_as_leader(entries)
 
     def append_entry(self, kind: EntryKind, data: bytes) -> None:
         self._append_as_leader([LogEntry(self.log.last_index + 1, self.term, kind, data)])

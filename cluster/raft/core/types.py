@@ -9,11 +9,10 @@ driver feeds it messages, ticks and proposals, takes a `Ready`, and must follow 
 3. `Ready.messages_after_persist` may be sent only after the hard state, entries and snapshot of this Ready and of all
    earlier ones are synced, because votes and append acknowledgements guarantee durability.
 4. Once a Ready is synced and the MemoryLog holds its entries and snapshot, the driver calls `report_persisted(ready)`.
-It does
-   so for every Ready, in order, even one with nothing to write. Only then does the node count itself towards a quorum.
-   A new Ready may follow.
+   It does so for every Ready, in order, even one with nothing to write. Only then does the node count itself towards a
+   quorum. A new Ready may follow.
 5. `Ready.committed` must be applied in order; it contains only entries that are already on this node's disk.
-   `applied(index)` reports the state machine's progress. A CONFIGURATION entry is passed to `apply_configuration` in
+   `report_applied` reports the state machine's progress. A CONFIGURATION entry is passed to `apply_configuration` in
    log order, and the result belongs in the next snapshot's metadata.
 6. `Ready.snapshot`, if set, replaces the state machine and the log before anything later is applied. It results from a
    SNAPSHOT message that the driver stepped after receiving the state. The sending driver must call `report_snapshot`
@@ -215,7 +214,7 @@ class Ready(msgspec.Struct):
     """A batch of work that the Raft core hands to its driver: state to persist, messages and entries to apply."""
 
     number: int
-    """The sequence number of this Ready. The driver must call `persisted` in sequence number order."""
+    """The sequence number of this Ready. The driver must call `report_persisted` in sequence number order."""
     soft_state: SoftState | None = None
     hard_state: HardState | None = None
     """The new hard state, or None if unchanged. It must be written before `messages_after_persist` are sent."""

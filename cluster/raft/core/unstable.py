@@ -18,8 +18,11 @@ class LogWrite:
     """An in-flight write of one Ready's entries and snapshot."""
 
     number: int
+    """The number of the Ready."""
     valid_through: int
+    """The index of the write's last entry that has not been replaced since."""
     snapshot_index: int
+    """The index of the write's snapshot, or 0 if it has none."""
 
 
 class UnstableLog:
@@ -79,8 +82,9 @@ class UnstableLog:
         self._snapshot_in_progress = self.snapshot is not None
         self.offset_in_progress = self.offset + len(self.entries)
         if entries or snapshot is not None:
-            last = entries[-1].index if entries else 0
-            self._writes.append(LogWrite(number, last, snapshot.index if snapshot is not None else 0))
+            last_index = entries[-1].index if entries else 0
+            snapshot_index = snapshot.index if snapshot is not None else 0
+            self._writes.append(LogWrite(number, last_index, snapshot_index))
         return entries, snapshot
 
     def finish_write(self, number: int) -> int:
@@ -94,8 +98,8 @@ class UnstableLog:
         if self.snapshot is not None and self._snapshot_in_progress and write.snapshot_index == self.snapshot.index:
             self.snapshot = None
             self._snapshot_in_progress = False
-        done = write.valid_through + 1 - self.offset
-        if done > 0:
-            del self.entries[:done]
-            self.offset += done
+        stable_count = write.valid_through + 1 - self.offset
+        if stable_count > 0:
+            del self.entries[:stable_count]
+            self.offset += stable_count
         return write.snapshot_index

@@ -41,8 +41,11 @@ class DelayedAppends:
         self._delay_s = delay_s
         self._ticks = 0
         self._eager_until: dict[int, int] = {}
-        self._held: dict[int, dict[int, RaftMessage]] = {}
+        """The tick until which each member is eager because it has forwarded a request."""
+        self._delayed: dict[int, dict[int, RaftMessage]] = {}
+        """The delayed APPEND of each group, by target member."""
         self._due_s: dict[int, float] = {}
+        """The time at which each target's messages must be sent. It has the same keys as `_delayed`."""
 
     def advance_ticks(self, ticks: int) -> None:
         self._ticks += ticks
@@ -63,38 +66,39 @@ class DelayedAppends:
             return False
         if message.entries and _is_needed_for_quorum(core, target):
             return False
-        held = self._held.get(target)
-        if held is None:
-            held = self._held[target] = {}
+        delayed = self._delayed.get(target)
+        if delayed is None:
+            delayed = self._delayed[target] = {}
             self._due_s[target] = now_s + self._delay_s
-        before = held.get(group)
-        if before is not None:
-            both = _merge_appends(before, message)
-            if both is None:
+        earlier = delayed.get(group)
+        if earlier is not None:
+            merged = _merge_appends(earlier, message)
+            if merged is None:
                 return False
-            message = both
+            message = merged
         elif _exceeds_merge_limits(message):
             return False
-        held[group] = message
+        delayed[group] = message
         return True
 
     def merge_with_delayed(self, target: int, messages: Sequence[GroupMessage]) -> Sequence[GroupMessage]:
         """Returns `messages` merged with the delayed Raft messages for the member `target`."""
-        held = self._held.pop(target, None)
-        if held is None:
+        delayed = self._delayed.pop(target, None)
+        if delayed is None:
             return messages
         del self._due_s[target]
         batch: list[GroupMessage] = []
         for item in messages:
             group, message = item
-            before = held.pop(group, None) if message.kind is MessageKind.APPEND else None
-            if before is None:
+            earlier = delayed.pop(group, None) if message.kind is MessageKind.APPEND else None
+            if earlier is None:
                 batch.append(item)
-            elif (both := _merge_appends(before, message)) is not None:
-                batch.append(GroupMessage(group, both))
+            elif (merged := _merge_appends(earlier, message)) is not None:
+                batch.append(GroupMessage(group, merged))
             else:
-                batch += (GroupMessage(group, before), item)
-        return [*(GroupMessage(group, message) for group, message in held.items()), *batch]
+                batch += (GroupMessage(group, earlier), item)
+        unmerged = [GroupMessage(group, message) for group, message in delayed.items()]
+        return unmerged + batch
 
     @property
     def next_due_s(self) -> float | None:
@@ -115,16 +119,17 @@ def _is_needed_for_quorum(core: Raft, target: int) -> bool:
     if target not in voters:
         return False
     progress = core.progress
-    mine = progress[target]
-    further = 0
+    target_progress = progress[target]
+    followers_ahead = 0
     for member in voters:
         if member == target or member == core.member_id:
             continue
         other = progress[member]
+        is_replicating = other.counts and other.state is ProgressState.REPLICATE
         # Break ties by member ID, so that every iteration chooses the same followers.
-        if other.counts and other.state is ProgressState.REPLICATE and (other.match, member) > (mine.match, target):
-            further += 1
-    return further < len(voters) // 2
+        if is_replicating and (other.match, member) > (target_progress.match, target):
+            followers_ahead += 1
+    return followers_ahead < len(voters) // 2
 
 
 def _exceeds_merge_limits(message: RaftMessage) -> bool:
@@ -136,5 +141,7 @@ def _merge_appends(before: RaftMessage, after: RaftMessage) -> RaftMessage | Non
     """Merges two consecutive APPENDs into one, or returns None if that is not possible."""
     if before.term != after.term or before.index + len(before.entries) != after.index:
         return None
-    both = replace(before, entries=before.entries + after.entries, commit=max(before.commit, after.commit))
-    return None if before.entries and after.entries and _exceeds_merge_limits(both) else both
+    merged = replace(before, entries=before.entries + after.entries, commit=max(before.commit, after.commit))
+    if before.entries and after.entries and _exceeds_merge_limits(merged):
+        return None
+    return merged

@@ -142,6 +142,7 @@ class RaftGroup:
         self.is_on_disk = machine.stored_index is not None
         """Whether the state machine is stored on disk. If so, snapshot files are written only for sending."""
         self._machine_index = machine.stored_index or 0
+        """The index that the state machine was opened or restored at. Commands up to it are not applied again."""
         self.applied_term = self.snapshot.term
         self.since_snapshot = SnapshotStats()
         self.applied_bytes = 0
@@ -161,17 +162,22 @@ class RaftGroup:
         self.last_batch_size = 0
         self.taking_snapshot = False
         self.snapshots_arriving = 0
+        """The number of snapshot streams that are being received."""
         self.promotes_learners: Callable[[], bool] = lambda: True
         """Returns whether the host promotes a learner that has caught up. If not, the group's owner does."""
         self._restores = 0
+        """The number of restores and rebuilds that are queued or running. Nothing is applied unless it is 0."""
         self._pauses = 0
+        """The number of waits for the state machine's storage in progress. Nothing is applied unless it is 0."""
         self.scheduled = False
+        """Whether the group is in the host's list for the next loop iteration."""
         self._unfinished: Callable[[], None] | None = None
         """The callback to run when the state machine finishes a partly applied batch."""
         self.batch_complete = asyncio.Event()
         """An event that is set while the state matches `applied_index`, and clear during a partly applied batch."""
         self.batch_complete.set()
         self._backlog: deque[LogEntry] = deque()
+        """The committed entries that have not been passed to the state machine yet."""
 
     def is_quiescent(self) -> bool:
         """Returns whether the group has no work except to send or expect heartbeats."""
@@ -181,7 +187,9 @@ class RaftGroup:
     def has_lagging_member(self) -> bool:
         """Returns whether this member is the leader, and another one still needs entries that it has applied."""
         core = self.core
-        return core.role is Role.LEADER and any(each.match < core.applied_index for each in core.progress.values())
+        return core.role is Role.LEADER and any(
+            progress.match < core.applied_index for progress in core.progress.values()
+        )
 
     def submit_pending_requests(self, *, may_propose: bool) -> None:
         machine = self.machine
@@ -218,9 +226,9 @@ class RaftGroup:
         entries_left = APPLY_ENTRIES_MAX
         step_bytes = APPLY_STEP_BYTES
         while entries_left and self.has_apply_backlog:
-            step = self._pop_batch(entries_left, step_bytes)
-            self._apply_batch(step, time)
-            entries_left -= len(step)
+            batch = self._pop_batch(entries_left, step_bytes)
+            self._apply_batch(batch, time)
+            entries_left -= len(batch)
             now_s = time()
             if self.machine.must_pause or now_s >= begin_s + APPLY_S_MAX:
                 break
@@ -228,13 +236,13 @@ class RaftGroup:
                 step_bytes *= 2
 
     def _pop_batch(self, entries_max: int, bytes_max: int) -> list[LogEntry]:
-        step: list[LogEntry] = []
+        batch: list[LogEntry] = []
         size = 0
-        while self._backlog and len(step) < entries_max and size < bytes_max:
+        while self._backlog and len(batch) < entries_max and size < bytes_max:
             entry = self._backlog.popleft()
-            step.append(entry)
+            batch.append(entry)
             size += len(entry.data)
-        return step
+        return batch
 
     def _apply_batch(self, entries: list[LogEntry], time: Callable[[], float]) -> None:
         began_s = time()
@@ -247,12 +255,12 @@ class RaftGroup:
                 self.has_new_configuration = True
             elif entry.data and entry.index > self._machine_index:
                 commands.append(entry)
-        applied = partial(self._on_batch_applied, entries[-1], len(entries), size, began_s, time)
+        on_applied = partial(self._on_batch_applied, entries[-1], len(entries), size, began_s, time)
         if commands and not self.machine.apply(commands):
-            self._unfinished = applied
+            self._unfinished = on_applied
             self.batch_complete.clear()
         else:
-            applied()
+            on_applied()
 
     def _on_batch_applied(
         self, last: LogEntry, count: int, size: int, began_s: float, time: Callable[[], float]

@@ -12,7 +12,7 @@ from contextlib import nullcontext
 from functools import partial
 
 from cluster.raft.core.progress import ProgressState
-from cluster.raft.core.types import Role
+from cluster.raft.core.types import NO_NODE, Role
 from cluster.raft.driver import quarantine
 from cluster.raft.driver.errors import HostStopped, ReplicaCorrupted
 from cluster.raft.driver.group import GroupStateMachine, RaftGroup
@@ -115,8 +115,8 @@ class RaftHost(HostLoop):
             await self.tombstones.delete(group_id)
         self.groups[group_id] = group
         self._opener.opening.pop(group_id, None)
-        voters_now = group.core.configuration
-        if voters_now.voters == {self.member_id} and not voters_now.voters_outgoing:
+        configuration = group.core.configuration
+        if configuration.voters == {self.member_id} and not configuration.voters_outgoing:
             # The only voter need not wait for an election timeout.
             group.core.campaign()
         self.schedule(group)
@@ -138,7 +138,11 @@ class RaftHost(HostLoop):
             # A group that counts as scheduled is never added to the schedule again.
             group.scheduled = True
             self._scheduled = [other for other in self._scheduled if other is not group]
-            self._busy.messages = {key: value for key, value in self._busy.messages.items() if key[0] != group_id}
+            self._busy.messages = {
+                (other_id, member): message
+                for (other_id, member), message in self._busy.messages.items()
+                if other_id != group_id
+            }
             group.machine.on_stopped()
             while group.writes_in_flight or group.is_paused or self._has_background_work(group):
                 if self._ended.done():
@@ -188,7 +192,8 @@ class RaftHost(HostLoop):
             self._tick_next_s = asyncio.get_running_loop().time() + self.options.tick_s
             self._set_tick_timer()
         try:
-            with self._pulse(self._resend_heartbeats_if_busy) if self.options.busy_s_max else nullcontext():
+            pulse = self._pulse(self._resend_heartbeats_if_busy) if self.options.busy_s_max else nullcontext()
+            with pulse:
                 await asyncio.shield(self._ended)
         finally:
             if self._tick_timer is not None:
@@ -230,18 +235,10 @@ class RaftHost(HostLoop):
         waiting = []
         for group in self.groups.values():
             core = group.core
-            if core.role is not Role.LEADER or group_id not in (None, group.group_id) or self._ended.done():
+            is_selected = group_id is None or group_id == group.group_id
+            if core.role is not Role.LEADER or not is_selected or self._ended.done():
                 continue
-            others = [
-                (progress.recent_active, member not in self.disk_full_members, progress.match, member)
-                for member, progress in core.progress.items()
-                if member in core.configuration.voters
-                and member != self.member_id
-                # A quorum check clears `recent_active` until the member's next response.
-                and (progress.recent_active or progress.state is ProgressState.REPLICATE)
-                and progress.counts
-            ]
-            successor = target or max(others, default=(False, False, 0, 0))[-1]
+            successor = target or self._choose_successor(group)
             if successor:
                 core.transfer_leadership(successor)
                 self.schedule(group)
@@ -252,6 +249,24 @@ class RaftHost(HostLoop):
             if self._ended.done():
                 return
             await asyncio.sleep(TRANSFER_POLL_INTERVAL_S)
+
+    def _choose_successor(self, group: RaftGroup) -> int:
+        """Returns the voter that is best suited to lead a group next, or NO_NODE if none is eligible."""
+        core = group.core
+        candidates = []
+        for member, progress in core.progress.items():
+            if member == self.member_id or member not in core.configuration.voters:
+                continue
+            # A quorum check clears `recent_active` until the member's next response.
+            is_responsive = progress.recent_active or progress.state is ProgressState.REPLICATE
+            if is_responsive and progress.counts:
+                has_free_space = member not in self.disk_full_members
+                rank = (progress.recent_active, has_free_space, progress.match)
+                candidates.append((rank, member))
+        if not candidates:
+            return NO_NODE
+        _, successor = max(candidates)
+        return successor
 
     async def receive_snapshot(self, chunks: AsyncIterator[SnapshotChunk]) -> SnapshotReceipt:
         """Receives a snapshot from the leader. The reply reports it as installed only once it is durable."""
@@ -268,21 +283,21 @@ class RaftHost(HostLoop):
         if meta.index <= group.core.commit_index:
             # The snapshot is not needed. Stepping the announcement replies to the leader with the commit index.
             self._enqueue_message(group, announcement.message)
-            return SnapshotReceipt(0, True)
+            return SnapshotReceipt(received_bytes=0, installed=True)
         group.snapshots_arriving += 1
         try:
-            receipt, whole = await self._incoming.receive(first, announcement, chunks)
+            receipt, is_complete = await self._incoming.receive(first, announcement, chunks)
         except SyncFailed as error:
             self._fail(error)
             raise
         finally:
             group.snapshots_arriving -= 1
-        if not whole:
+        if not is_complete:
             return receipt
         self._enqueue_message(group, announcement.message)
         await self.wait_flushed()
         self.counters.snapshots_installed += 1
-        return SnapshotReceipt(receipt.received_bytes, True)
+        return SnapshotReceipt(receipt.received_bytes, installed=True)
 
     def take_snapshots(self) -> None:
         """Takes a snapshot of every group, so that each can discard old log entries and state history."""
@@ -303,7 +318,8 @@ class RaftHost(HostLoop):
         if self._opener.recovered or self._opener.opening:
             return False
         for group in groups:
-            if group.is_writing or group.has_lagging_member() or group.core.applied_index < group.core.last_index:
+            has_unapplied_entries = group.core.applied_index < group.core.last_index
+            if group.is_writing or group.has_lagging_member() or has_unapplied_entries:
                 return False
         self.wal.start_new_segment()
         first_new_lsn = self.wal.next_lsn
@@ -319,7 +335,8 @@ class RaftHost(HostLoop):
         """Removes the log segments that no group needs, including groups that are not open yet."""
         needed = [group.spans for group in self.groups.values()]
         if self.wal.bytes_total >= self.options.pin_bytes_max:
-            # A group that was created with a wrong shard count is never opened.
+            # Move the records of unopened groups forward, because a group that was created with a wrong shard count is
+            # never opened and would pin its segments forever.
             floor = min((spans.min_lsn for spans in needed), default=0)
             for recovered in self._opener.recovered.values():
                 if recovered.spans.min_lsn < floor:

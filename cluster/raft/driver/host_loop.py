@@ -86,12 +86,15 @@ class HostLoop:
         """The committed entries to apply after this loop iteration has submitted its records to the WAL."""
         self._unreachable: set[int] = set()
         self._ticks = 0
+        """The number of ticks that are due and have not been passed to the groups yet."""
         self._tick_timer: asyncio.TimerHandle | None = None
         self._timer_due_s = 0.0
+        """The loop time for which `_tick_timer` was last set."""
         self._tick_next_s = 0.0
         """The loop time of the first tick that has been neither counted nor skipped."""
         self._tick_s = options.tick_s or 1.0
         self._quiescent: QuiescentGroups | None = None
+        """The state of the current period of quiescence, or None while the host is active."""
         self._heartbeat_due_s = 0.0
         """The loop time at which the next heartbeats were due when quiescence last ended."""
         self._ticks_before_timer = 0
@@ -144,7 +147,7 @@ class HostLoop:
         self._inbox.extend(messages)
         for _, message in messages:
             for entry in message.entries:
-                self._inbox_bytes += len(entry[3])
+                self._inbox_bytes += len(entry.data)
         self._wake.set()
 
     def on_unreachable(self, member: int) -> None:
@@ -173,9 +176,11 @@ class HostLoop:
         due_s = self._tick_next_s
         if (quiescent := self._quiescent) is not None:
             # One tick after the heartbeats are due, the process has stalled, and further ticks must not be counted.
-            until_stalled = (quiescent.heartbeat_due_s - due_s) / self._tick_s + 2
-            self._ticks_before_timer = max(0, int(min(quiescent.skippable_ticks, until_stalled)))
-            due_s = min(due_s + self._ticks_before_timer * self._tick_s, quiescent.heartbeat_due_s)
+            ticks_until_stalled = (quiescent.heartbeat_due_s - due_s) / self._tick_s + 2
+            skippable = min(quiescent.skippable_ticks, ticks_until_stalled)
+            self._ticks_before_timer = max(0, int(skippable))
+            next_counted_tick_s = due_s + self._ticks_before_timer * self._tick_s
+            due_s = min(next_counted_tick_s, quiescent.heartbeat_due_s)
         if self._tick_timer is not None:
             if due_s == self._timer_due_s:
                 return
@@ -188,7 +193,8 @@ class HostLoop:
         tick_s = self._tick_s
         self._tick_timer = None
         if (quiescent := self._quiescent) is not None:
-            if self._timer_due_s == quiescent.heartbeat_due_s and self._skip_elapsed_ticks(quiescent):
+            is_heartbeat_timer = self._timer_due_s == quiescent.heartbeat_due_s
+            if is_heartbeat_timer and self._skip_elapsed_ticks(quiescent):
                 if self._wake.is_set():
                     self._end_quiescence()
                 else:
@@ -198,12 +204,15 @@ class HostLoop:
             quiescent.ticks += self._ticks_before_timer
             self._tick_next_s += self._ticks_before_timer * tick_s
             self._resume_ticking(quiescent)
-        elif loop.time() < self._tick_next_s + tick_s and self._try_quiesce():
-            return
-        late = int((loop.time() - self._tick_next_s) / tick_s)
-        self._tick_next_s += (late + 1) * tick_s
+        else:
+            is_on_time = loop.time() < self._tick_next_s + tick_s
+            if is_on_time and self._try_quiesce():
+                return
+        missed_ticks = int((loop.time() - self._tick_next_s) / tick_s)
+        due_ticks = missed_ticks + 1
+        self._tick_next_s += due_ticks * tick_s
         # Ticks missed in a stall are dropped beyond the cap, not replayed later.
-        self._ticks = min(self._ticks + late + 1, self.options.ticks_per_turn_max)
+        self._ticks = min(self._ticks + due_ticks, self.options.ticks_per_turn_max)
         if not self._inbox:
             # Tick directly: most ticks of an idle host produce no work, and a full iteration would dominate its CPU
             # use.
@@ -227,7 +236,8 @@ class HostLoop:
                 self._ended.get_loop().call_soon_threadsafe(self._wake.set)
             due_s = min(quiescent.busy_since_s, self._timer_due_s)
         overdue_s = now_s - due_s
-        if (self.options.tick_s or 0) / 2 < overdue_s < self.options.busy_s_max:
+        half_tick_s = (self.options.tick_s or 0) / 2
+        if half_tick_s < overdue_s < self.options.busy_s_max:
             for group_id, messages in self._heartbeats.items():
                 for target, message in messages.items():
                     self._transport.send(target, [GroupMessage(group_id, with_sender_busy_flag(message))])
@@ -279,7 +289,8 @@ class HostLoop:
             uncommitted = group.core.last_index - group.core.commit_index
             if uncommitted > BATCHES_IN_FLIGHT_MAX * group.last_batch_size:
                 in_flight += uncommitted
-        self._pause_s = min(in_flight // ENTRIES_PER_PAUSE_MS / 1000, self.options.rest_s_max)
+        pause_ms = in_flight // ENTRIES_PER_PAUSE_MS
+        self._pause_s = min(pause_ms / 1000, self.options.rest_s_max)
         if not self._outbox:
             return False
         outbox, self._outbox = self._outbox, defaultdict(list)
@@ -312,16 +323,16 @@ class HostLoop:
         groups = self.groups
         for group_id, message in inbox:
             group = groups.get(group_id)
-            if (
-                group is None
-                or message.target != self.member_id
-                or (message.kind is MessageKind.PROPOSE and not group.machine.can_apply(message.entries))
-                or (message.entries and group.log.size_bytes > self.options.log_bytes_max)
-            ):
+            if group is None or message.target != self.member_id:
+                self.counters.messages_dropped += 1
+                continue
+            is_malformed = message.kind is MessageKind.PROPOSE and not group.machine.can_apply(message.entries)
+            overflows_log = message.entries and group.log.size_bytes > self.options.log_bytes_max
+            if is_malformed or overflows_log:
                 self.counters.messages_dropped += 1
                 continue
             self._held.on_message(group.core, message)
-            if message.reject or self._busy.messages:
+            if message.reject or self._busy.messages:  # In a heartbeat or its reply, `reject` marks a busy sender.
                 self._busy.on_message(group_id, message)
             group.core.step(message)
             if not group.scheduled:
@@ -377,11 +388,13 @@ class HostLoop:
             # With nothing to write and no write in flight, the Ready is already durable.
             self._on_ready_persisted(group, ready)
         if ready.committed:
-            if (ready.must_sync and group.core.role is not Role.LEADER) or (
-                self._postponed and any(other is group for other, _ in self._postponed)
-            ):
-                # On a follower, write first: the leader is waiting for the acknowledgement, and the applied state is
-                # rarely urgent. A leader applies first, because its callers are waiting.
+            # A follower writes first: the leader is waiting for the acknowledgement, and the applied state is rarely
+            # urgent. A leader applies first, because its callers are waiting.
+            must_postpone = ready.must_sync and group.core.role is not Role.LEADER
+            if not must_postpone and self._postponed:
+                # Entries must not overtake earlier ones of their group.
+                must_postpone = any(other is group for other, _ in self._postponed)
+            if must_postpone:
                 self._postponed.append((group, ready.committed))
             else:
                 self._apply(group, ready.committed)
@@ -424,14 +437,15 @@ class HostLoop:
                 return
             group.pause_applying()
 
-    def _on_recovery_state_changed(self, group: RaftGroup, standing: RecoveryState) -> None:
+    def _on_recovery_state_changed(self, group: RaftGroup, recovery_state: RecoveryState) -> None:
         # Called only after the record is queued, so that a MARK of the same Ready cannot precede the entries that
         # justify it.
-        before, group.recovery_state = group.recovery_state, standing
-        if standing.stage is before.stage:
+        before = group.recovery_state
+        group.recovery_state = recovery_state
+        if recovery_state.stage is before.stage:
             return
-        fields = {"group": group.group_id, "log_id": f"{standing.log_id:x}"}
-        if standing.stage is RecoveryStage.RECOVERING:
+        fields = {"group": group.group_id, "log_id": f"{recovery_state.log_id:x}"}
+        if recovery_state.stage is RecoveryStage.RECOVERING:
             _log.warning("this member lost its earlier log: it will not vote until it has rebuilt it", extra=fields)
         elif before.stage is RecoveryStage.RECOVERING:
             _log.info("this member has rebuilt its lost log and votes again", extra=fields)
@@ -443,10 +457,12 @@ class HostLoop:
             kind = message.kind
             if kind is MessageKind.SNAPSHOT:
                 self.snapshots.send(group, message)
-            elif kind is not MessageKind.APPEND or not self._try_delay_append(group, message):
-                self._outbox[message.target].append(GroupMessage(group.group_id, message))
-                if kind is MessageKind.HEARTBEAT or kind is MessageKind.HEARTBEAT_REPLY:
-                    self._heartbeats[group.group_id][message.target] = message
+                continue
+            if kind is MessageKind.APPEND and self._try_delay_append(group, message):
+                continue
+            self._outbox[message.target].append(GroupMessage(group.group_id, message))
+            if kind is MessageKind.HEARTBEAT or kind is MessageKind.HEARTBEAT_REPLY:
+                self._heartbeats[group.group_id][message.target] = message
 
     def _try_delay_append(self, group: RaftGroup, message: RaftMessage) -> bool:
         loop = asyncio.get_running_loop()
@@ -485,13 +501,15 @@ class HostLoop:
         return True
 
     def _end_quiescence(self) -> None:
-        if (quiescent := self._quiescent) is not None and not self._ended.done():
-            self._skip_elapsed_ticks(quiescent)
-            if quiescent.heartbeat_due_s < self._tick_next_s:
-                quiescent.postpone_heartbeats()
-                self._send_heartbeat_messages(quiescent.heartbeats)
-            self._resume_ticking(quiescent)
-            self._set_tick_timer()
+        quiescent = self._quiescent
+        if quiescent is None or self._ended.done():
+            return
+        self._skip_elapsed_ticks(quiescent)
+        if quiescent.heartbeat_due_s < self._tick_next_s:
+            quiescent.postpone_heartbeats()
+            self._send_heartbeat_messages(quiescent.heartbeats)
+        self._resume_ticking(quiescent)
+        self._set_tick_timer()
 
     def _resume_ticking(self, quiescent: QuiescentGroups) -> None:
         self._quiescent = None
@@ -516,9 +534,11 @@ class HostLoop:
 
         It must precede every message: ticks from before a heartbeat would otherwise shorten the leader's lease.
         """
-        elapsed = int((asyncio.get_running_loop().time() - self._tick_next_s) // self._tick_s) + 1
+        overdue_s = asyncio.get_running_loop().time() - self._tick_next_s
+        elapsed = int(overdue_s // self._tick_s) + 1
         allowed = self._ticks_before_timer
-        if (count := min(elapsed, allowed)) > 0:
+        count = min(elapsed, allowed)
+        if count > 0:
             quiescent.ticks += count
             self._tick_next_s += count * self._tick_s
             self._ticks_before_timer -= count

@@ -71,9 +71,12 @@ class WalWriteQueue:
         self._failed = failed
         self._records: list[Payload] = []
         self._completions: list[WriteCompletion] = []
+        """The completions of `_records`, which are not submitted yet."""
         self._finished: list[WriteCompletion] = []
+        """The completions of written records, until `take_completed_writes` returns them."""
         self._counts_unsynced = counts_unsynced
         self._must_sync = not counts_unsynced
+        """Whether the next append must be synced before it completes."""
         self._appends_in_flight = 0
 
     # Queueing
@@ -110,8 +113,8 @@ class WalWriteQueue:
         self, group: RaftGroup, base_index: int, base_term: int, *, reset: bool, then: Callable[[], None] | None = None
     ) -> None:
         """Queues a checkpoint record for the group's snapshot. Calls `then` once the record is durable."""
-        mark = CheckpointRecord(group.group_id, group.hard_state, base_index, base_term, group.snapshot, reset)
-        self._add_checkpoint_records(mark, group.recovery_state, group.spans)
+        checkpoint = CheckpointRecord(group.group_id, group.hard_state, base_index, base_term, group.snapshot, reset)
+        self._add_checkpoint_records(checkpoint, group.recovery_state, group.spans)
         group.hard_state_unsaved = False
         if then is not None:
             group.writes_in_flight += 1
@@ -132,7 +135,7 @@ class WalWriteQueue:
         return True
 
     def rewrite_unopened_group(self, group: RecoveredGroup) -> None:
-        """Does the same for a group that is not open, unless its entries are too large or its records are invalid."""
+        """Rewrites the live records of a group that is not open, unless they are too large or invalid."""
         try:
             log = group.build_log()
         except InvalidWalRecord:
@@ -140,8 +143,8 @@ class WalWriteQueue:
         if (entries := _entries_of_one_record(log)) is None:
             return
         base = log.first_index() - 1
-        mark = CheckpointRecord(group.group, group.hard_state, base, log.term(base), group.snapshot, reset=False)
-        self._add_checkpoint_records(mark, group.recovery_state, group.spans)
+        checkpoint = CheckpointRecord(group.group, group.hard_state, base, log.term(base), group.snapshot, reset=False)
+        self._add_checkpoint_records(checkpoint, group.recovery_state, group.spans)
         self._add_entries(group.group, group.spans, entries, REWRITE_BYTES_MAX)
 
     async def persist_new_group(self, mark: CheckpointRecord, standing: RecoveryState, spans: LiveWalRecords) -> None:
@@ -154,9 +157,11 @@ class WalWriteQueue:
         self._records.append(encode_recovery_state(group, standing))
         await self.wait_durable()
 
-    def _add_checkpoint_records(self, mark: CheckpointRecord, standing: RecoveryState, spans: LiveWalRecords) -> None:
-        spans.on_checkpoint_written(mark.base_index, self._next_lsn, reset=mark.reset)
-        self._records += (encode_checkpoint(mark), encode_recovery_state(mark.group, standing))
+    def _add_checkpoint_records(
+        self, checkpoint: CheckpointRecord, recovery_state: RecoveryState, spans: LiveWalRecords
+    ) -> None:
+        spans.on_checkpoint_written(checkpoint.base_index, self._next_lsn, reset=checkpoint.reset)
+        self._records += (encode_checkpoint(checkpoint), encode_recovery_state(checkpoint.group, recovery_state))
         self._must_sync = True
 
     def _add_entries(self, group: int, spans: LiveWalRecords, entries: list[LogEntry], record_bytes_max: int) -> None:
@@ -186,8 +191,9 @@ class WalWriteQueue:
             return False
         # The log may be idle before its latest append has completed here, because the future's callback runs one
         # iteration later. (Covered by test_appends_finish_in_their_order_whichever_way_they_are_written.)
-        on_the_spot = (on_the_spot or not self._must_sync) and not self._appends_in_flight
-        if on_the_spot and self._wal.try_append_inline(self._records, sync=self._must_sync):
+        prefers_inline = on_the_spot or not self._must_sync
+        may_write_inline = prefers_inline and not self._appends_in_flight
+        if may_write_inline and self._wal.try_append_inline(self._records, sync=self._must_sync):
             self.appends += 1
             self._finished += self._completions
             self._completions = []

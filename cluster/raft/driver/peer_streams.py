@@ -53,6 +53,7 @@ class ReceivingStream(asyncio.BufferedProtocol):
         self._greeted = greeted
         self._arrived = arrived
         self._traffic: Http2Traffic | None = None
+        """The sender's traffic counters; None until its handshake has been accepted."""
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._buffer = MessageBuffer(self._next_message_size)
@@ -73,10 +74,13 @@ class ReceivingStream(asyncio.BufferedProtocol):
         return self._buffer.free_space()
 
     def buffer_updated(self, nbytes: int) -> None:
-        read = None
-        if self._traffic is not None and nbytes <= REPEATED_READ_BYTES_MAX and not nbytes % wire.HEAD_BYTES:
-            read = self._buffer.peek(nbytes)
-            if (repeated := self._heartbeat_reads.get(read)) and repeated[0].message.source in self._members:
+        raw_bytes = None
+        # A heartbeat or its reply is normally a bare header, so only a multiple of that size can be cached.
+        is_cacheable = nbytes <= REPEATED_READ_BYTES_MAX and nbytes % wire.HEAD_BYTES == 0
+        if self._traffic is not None and is_cacheable:
+            raw_bytes = self._buffer.peek(nbytes)
+            repeated = self._heartbeat_reads.get(raw_bytes)
+            if repeated and repeated[0].message.source in self._members:
                 self._traffic.received_bytes += nbytes
                 self._arrived(repeated)
                 return
@@ -100,17 +104,18 @@ class ReceivingStream(asyncio.BufferedProtocol):
         if self._traffic is not None:
             self._traffic.received_bytes += nbytes
         if messages:
-            if read is not None and messages[0].message.kind in _HEARTBEAT_KINDS:
-                self._remember_read(read, messages)
+            if raw_bytes is not None and messages[0].message.kind in _HEARTBEAT_KINDS:
+                self._remember_read(raw_bytes, messages)
             self._arrived(messages)
 
-    def _remember_read(self, read: bytes, messages: list[GroupMessage]) -> None:
+    def _remember_read(self, raw_bytes: bytes, messages: list[GroupMessage]) -> None:
         """Caches a read that consists only of one member's complete messages."""
         source = messages[0].message.source
-        if len(read) == len(messages) * wire.HEAD_BYTES and all(item.message.source == source for item in messages):
+        has_only_headers = len(raw_bytes) == len(messages) * wire.HEAD_BYTES
+        if has_only_headers and all(item.message.source == source for item in messages):
             if len(self._heartbeat_reads) >= REPEATED_READS_MAX:
                 self._heartbeat_reads.clear()
-            self._heartbeat_reads[read] = messages
+            self._heartbeat_reads[raw_bytes] = messages
 
     def abort(self) -> None:
         if self._transport is not None:

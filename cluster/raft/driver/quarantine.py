@@ -20,7 +20,7 @@ QUARANTINED_MAX = 3
 """Maximum corrupt logs that a member keeps in quarantine. On further corruption it fails to start."""
 
 _PREFIX = "quarantined-"
-_FOLDER = re.compile(r"(?:quarantined|condemned)-(\d+)")
+_FOLDER = re.compile(r"(?:quarantined|condemned)-(?P<number>\d+)")
 """Matches the name of a quarantined log's directory, including the older form `condemned-<n>`."""
 _REASON = "reason"
 _MOVED = "moved"
@@ -34,8 +34,9 @@ _log = logging.getLogger(__name__)
 async def list_quarantined(disk: Disk, directory: str, names: list[str] | None = None) -> list[str]:
     """Returns the folders of quarantined logs, oldest first. `names` is the directory's listing, if it is known."""
     names = await disk.list(directory) if names is None else names
-    found = sorted((int(match[1]), match[0]) for match in map(_FOLDER.fullmatch, names) if match)
-    folders = [f"{directory}/{name}" for _, name in found]
+    matches = [match for match in map(_FOLDER.fullmatch, names) if match]
+    numbered = sorted((int(match["number"]), match.group()) for match in matches)
+    folders = [f"{directory}/{name}" for _, name in numbered]
     return [folder for folder in folders if await disk.exists(f"{folder}/{_REASON}")]
 
 

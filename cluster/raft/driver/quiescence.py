@@ -68,17 +68,24 @@ class QuiescentGroups:
             core = group.core
             group_id = group.group_id
             self._leader_ids[group_id] = core.leader
-            self._by_leader.setdefault(core.leader, _GroupsOfLeader()).cores[group_id] = core
-            if core.role is Role.LEADER and len(core.progress) > 1:
+            groups_of_leader = self._by_leader.setdefault(core.leader, _GroupsOfLeader())
+            groups_of_leader.cores[group_id] = core
+            has_followers = core.role is Role.LEADER and len(core.progress) > 1
+            if has_followers:
                 self._led.append(core)
-                for message in core.make_heartbeats():
-                    self.heartbeats.setdefault(message.target, RepeatedBatch()).append(GroupMessage(group_id, message))
-                    optional = GroupMessage(group_id, replace(message, reject_hint=REPLY_OPTIONAL))
-                    self._heartbeats_without_reply.setdefault(message.target, RepeatedBatch()).append(optional)
+                self._add_heartbeats(group_id, core)
         self._last_skippable: dict[int, int] = {}
         """The highest value of `ticks` that the groups of each leader allow."""
         for leader_id in self._by_leader:
             self._update_skippable(leader_id)
+
+    def _add_heartbeats(self, group_id: int, core: Raft) -> None:
+        """Adds a leader's heartbeats to the batches that request replies, and to those that do not."""
+        for message in core.make_heartbeats():
+            with_reply = self.heartbeats.setdefault(message.target, RepeatedBatch())
+            with_reply.append(GroupMessage(group_id, message))
+            without_reply = self._heartbeats_without_reply.setdefault(message.target, RepeatedBatch())
+            without_reply.append(GroupMessage(group_id, replace(message, reject_hint=REPLY_OPTIONAL)))
 
     @property
     def skippable_ticks(self) -> int:
@@ -92,15 +99,16 @@ class QuiescentGroups:
         """
         if self._led:
             now_s = asyncio.get_running_loop().time()
-            due_s = tick_next_s + (min(core.ticks_until_heartbeat for core in self._led) - 1) * self._tick_s
+            ticks_until_heartbeat = min(core.ticks_until_heartbeat for core in self._led)
+            due_s = tick_next_s + (ticks_until_heartbeat - 1) * self._tick_s
             if now_s < earlier_due_s < math.inf:
                 due_s = earlier_due_s
             self.heartbeat_due_s = min(due_s, now_s + aligned_delay_s(self._interval_s))
 
     def start_heartbeat_interval(self) -> Batches:
         """Schedules the next heartbeats, and returns those to send now. The caller must not modify them."""
-        own_id = self._led[0].leader
-        self._apply_ticks(self._by_leader[own_id])
+        local_id = self._led[0].leader
+        self._apply_ticks(self._by_leader[local_id])
         # All groups request their replies together, so that these share one batch.
         request_replies = False
         for core in self._led:
@@ -108,7 +116,7 @@ class QuiescentGroups:
         for core in self._led:
             core.start_heartbeat_interval(request_replies=request_replies)
         self.postpone_heartbeats()
-        self._update_skippable(own_id)
+        self._update_skippable(local_id)
         return self.heartbeats if request_replies else self._heartbeats_without_reply
 
     def postpone_heartbeats(self) -> None:
@@ -117,18 +125,22 @@ class QuiescentGroups:
 
     def step(self, messages: Sequence[GroupMessage]) -> tuple[Batches, Sequence[GroupMessage]]:
         """Handles the leading messages that need no Ready. Returns the replies, and the other messages."""
-        source = messages[0].message.source
+        first = messages[0].message
+        source = first.source
         groups = self._by_leader.get(source)
         if groups is not None and groups.is_reset:
             for batch, replies in groups.known_batches:
                 if batch == messages:
+                    # The batch would reset the election timers to zero again, so the skipped ticks need not be applied.
                     self._last_skippable[source] += self.ticks - groups.tick
                     groups.tick = self.ticks
                     return replies, ()
         replies, remaining = self._step_each(messages)
-        if groups is not None and not remaining and not messages[0].message.context:
-            heartbeats = [group_id for group_id, message in messages if message.kind is MessageKind.HEARTBEAT]
-            if len(heartbeats) == len(messages) and groups.cores.keys() == set(heartbeats):
+        is_repeatable = not remaining and not first.context  # A context identifies one round of reads.
+        if groups is not None and is_repeatable:
+            heartbeat_groups = [group_id for group_id, message in messages if message.kind is MessageKind.HEARTBEAT]
+            has_only_heartbeats = len(heartbeat_groups) == len(messages)
+            if has_only_heartbeats and groups.cores.keys() == set(heartbeat_groups):
                 groups.known_batches = [(messages, replies), *groups.known_batches[: KNOWN_BATCHES_MAX - 1]]
                 groups.is_reset = True
         return replies, remaining
@@ -155,7 +167,8 @@ class QuiescentGroups:
                 break
             handled += 1
             if replies:
-                batches.setdefault(message.source, RepeatedBatch()).append(GroupMessage(group_id, replies.pop()))
+                batch = batches.setdefault(message.source, RepeatedBatch())
+                batch.append(GroupMessage(group_id, replies.pop()))
         for leader_id in changed:
             self._update_skippable(leader_id)
         return batches, messages[handled:]

@@ -40,8 +40,10 @@ class StoredLog(NamedTuple):
     def has_majority(self, members: set[int]) -> bool:
         """Returns whether `members` are a quorum in the configuration after the last entry."""
         configuration = self.configuration
-        halves = filter(None, (configuration.voters, configuration.voters_outgoing))
-        return bool(configuration.voters) and all(2 * len(half & members) > len(half) for half in halves)
+        if not configuration.voters:
+            return False
+        voter_sets = [voters for voters in (configuration.voters, configuration.voters_outgoing) if voters]
+        return all(2 * len(voters & members) > len(voters) for voters in voter_sets)
 
     def entries_after(self, index: int) -> list[LogEntry]:
         last = self.log.last_index()
@@ -63,18 +65,19 @@ async def read_logs(runtime: Runtime, directory: str) -> tuple[dict[int, StoredL
     opened = await open_log(runtime, directory, HostOptions(), None, lambda done, total: None)
     await opened.wal.close()
     logs = {}
-    for number, group in opened.groups.items():
+    for group_id, group in opened.groups.items():
         log = group.build_log()
         is_voting = group.recovery_state.stage is RecoveryStage.SETTLED
         if log.last_index():
             term = max(group.hard_state.term, log.term(log.last_index()))
-            logs[number] = StoredLog(log, term, max(group.hard_state.commit, log.snapshot().index), is_voting)
+            commit = max(group.hard_state.commit, log.snapshot().index)
+            logs[group_id] = StoredLog(log, term, commit, is_voting)
     return logs, frozenset(opened.tombstones.groups)
 
 
 def newest_log(logs: Mapping[int, StoredLog]) -> int:
     """Returns the member whose log would win an election among those that have all known commits."""
-    most_committed = max(logs.values(), key=lambda each: each.commit)
+    most_committed = max(logs.values(), key=lambda stored: stored.commit)
 
     def rank(member: int) -> tuple[bool, int, int, bool]:
         stored = logs[member]
@@ -91,12 +94,13 @@ async def withhold_votes(runtime: Runtime, directory: str, groups: Collection[in
     """
     opened = await open_log(runtime, directory, HostOptions(), None, lambda done, total: None)
     try:
-        for number in groups:
-            standing = opened.groups[number].recovery_state
-            log_id = max(standing.log_id + 1, int(runtime.clock.wall_s() * 1000) << LOG_ID_CLOCK_SHIFT)
-            standing = standing._replace(stage=RecoveryStage.RECOVERING, log_id=log_id, complete=False)
-            opened.wal.append([encode_recovery_state(number, standing)])
-        await opened.wal.append([])
+        for group_id in groups:
+            recovery_state = opened.groups[group_id].recovery_state
+            now_ms = int(runtime.clock.wall_s() * 1000)
+            log_id = max(recovery_state.log_id + 1, now_ms << LOG_ID_CLOCK_SHIFT)
+            recovery_state = recovery_state._replace(stage=RecoveryStage.RECOVERING, log_id=log_id, complete=False)
+            opened.wal.append([encode_recovery_state(group_id, recovery_state)])
+        await opened.wal.append([])  # Waits until the earlier appends are durable.
     finally:
         await opened.wal.close()
 
@@ -114,19 +118,23 @@ async def has_other_commits(other: Runtime, survivor: Runtime, directory: str) -
 
     Raises ReplicaCorrupted, InvalidWalRecord, OSError.
     """
-    logs = {number: (each.build_log(), each) for number, each in (await _read_groups(other, directory)).items()}
-    if not (logs := {number: each for number, each in logs.items() if each[0].last_index()}):
+    other_groups = await _read_groups(other, directory)
+    logs = {group_id: group.build_log() for group_id, group in other_groups.items()}
+    nonempty_logs = {group_id: log for group_id, log in logs.items() if log.last_index()}
+    if not nonempty_logs:
         return False
-    kept = await _read_groups(survivor, directory)
-    for number, (log, group) in logs.items():
+    surviving_groups = await _read_groups(survivor, directory)
+    for group_id, log in nonempty_logs.items():
+        surviving = surviving_groups.get(group_id)
         # The recovery appends entries in the survivor's next term, which no other entry may have.
-        if number not in kept or log.term(log.last_index()) > kept[number].hard_state.term:
+        if surviving is None or log.term(log.last_index()) > surviving.hard_state.term:
             return True
-        kept_log = kept[number].build_log()
-        index = group.hard_state.commit
-        if index > kept_log.last_index():
+        surviving_log = surviving.build_log()
+        commit = other_groups[group_id].hard_state.commit
+        if commit > surviving_log.last_index():
             return True
-        if index >= max(kept_log.first_index(), log.first_index() - 1) and kept_log.term(index) != log.term(index):
+        are_terms_known = commit >= max(surviving_log.first_index(), log.first_index() - 1)
+        if are_terms_known and surviving_log.term(commit) != log.term(commit):
             return True
     return False
 
@@ -146,36 +154,43 @@ async def force_single_voter(
     """
     opened = await open_log(runtime, directory, HostOptions(), None, lambda done, total: None)
     try:
-        for number, group in opened.groups.items():
-            if terms is not None and number not in terms:
+        for group_id, group in opened.groups.items():
+            if terms is not None and group_id not in terms:
                 continue
             log = group.build_log()
             configuration = _latest_configuration(log)
             others = all_members(configuration) - {member}
             last = log.last_index()
-            hard_state = group.hard_state
             # Use a new term: in the old one, another member may have different entries at these indexes.
-            term = max(hard_state.term, log.term(last), terms[number] if terms else 0) + 1
-            demotions = (MemberChange(ChangeKind.ADD_LEARNER, other) for other in sorted(others))
-            changes = MemberChange(ChangeKind.ADD_VOTER, member), *demotions
-            leave_joint = ConfigurationChange()
-            steps = [leave_joint] if configuration.voters_outgoing else []
-            steps += [ConfigurationChange(changes, Transition.JOINT_EXPLICIT), leave_joint]
-            contents = [(EntryKind.COMMAND, each) for each in commands(number, term)]
-            contents += [(EntryKind.CONFIGURATION, encode(each)) for each in steps]
+            term_seen = terms[group_id] if terms else 0
+            term = max(group.hard_state.term, log.term(last), term_seen) + 1
+            changes = _changes_to_single_voter(configuration, member)
+            contents = [(EntryKind.COMMAND, command) for command in commands(group_id, term)]
+            contents += [(EntryKind.CONFIGURATION, encode(change)) for change in changes]
             entries = [LogEntry(index, term, kind, data) for index, (kind, data) in enumerate(contents, last + 1)]
-            known = {**dict.fromkeys(others, LOST_LOG), **dict(group.recovery_state.known)}
-            standing = group.recovery_state._replace(stage=RecoveryStage.SETTLED, known=tuple(sorted(known.items())))
-            opened.wal.append(
-                [
-                    *(record for _, _, record in encode_entries(number, entries)),
-                    encode_hard_state(number, HardState(term, member, last + len(entries))),
-                    encode_recovery_state(number, standing),
-                ]
-            )
-        await opened.wal.append([])
+            log_ids = dict.fromkeys(others, LOST_LOG)
+            log_ids.update(group.recovery_state.known)
+            known = tuple(sorted(log_ids.items()))
+            recovery_state = group.recovery_state._replace(stage=RecoveryStage.SETTLED, known=known)
+            records = [record for _, _, record in encode_entries(group_id, entries)]
+            records.append(encode_hard_state(group_id, HardState(term, vote=member, commit=last + len(entries))))
+            records.append(encode_recovery_state(group_id, recovery_state))
+            opened.wal.append(records)
+        await opened.wal.append([])  # Waits until the earlier appends are durable.
     finally:
         await opened.wal.close()
+
+
+def _changes_to_single_voter(configuration: Configuration, member: int) -> list[ConfigurationChange]:
+    """Returns the membership changes that make `member` the only voter, and all other members learners."""
+    others = all_members(configuration) - {member}
+    promotion = MemberChange(ChangeKind.ADD_VOTER, member)
+    demotions = [MemberChange(ChangeKind.ADD_LEARNER, other) for other in sorted(others)]
+    enter_joint = ConfigurationChange((promotion, *demotions), Transition.JOINT_EXPLICIT)
+    leave_joint = ConfigurationChange()
+    if configuration.voters_outgoing:
+        return [leave_joint, enter_joint, leave_joint]
+    return [enter_joint, leave_joint]
 
 
 def _latest_configuration(log: MemoryLog) -> Configuration:

@@ -43,14 +43,17 @@ ENTRIES_COUNT_MAX = 1 << 16
 MEMBERS_COUNT_MAX = 1 << 10
 
 _HEAD = struct.Struct("<BQ")
-_HARD = struct.Struct("<QQQ")
-_RUN = struct.Struct("<QI")
+_HARD_STATE = struct.Struct("<QQQ")
+_ENTRIES_HEAD = struct.Struct("<QI")
 _ENTRY = struct.Struct("<QBI")
-_MARK = struct.Struct("<QQQQQQQBB")
+_CHECKPOINT = struct.Struct("<QQQQQQQBB")
 _COUNT = struct.Struct("<H")
-_STANDING = struct.Struct("<BBQH")
-_KNOWN = struct.Struct("<QQ")
+_RECOVERY_STATE = struct.Struct("<BBQH")
+_KNOWN_LOG = struct.Struct("<QQ")
 _RESET = 1
+_MEMBER_ID_BYTES = 8
+_KINDS = tuple(EntryKind)
+_STAGES = {int(stage): stage for stage in RecoveryStage}
 
 
 class RecordKind(IntEnum):
@@ -59,7 +62,9 @@ class RecordKind(IntEnum):
     HARD_STATE = 1
     ENTRIES = 2
     MARK = 3
+    """The kind of a `CheckpointRecord`, which records where a group's log starts."""
     STANDING = 4
+    """The kind of a `RecoveryStateRecord`, which records whether the member may vote."""
 
 
 class InvalidWalRecord(ValueError):
@@ -106,7 +111,7 @@ Record = HardStateRecord | EntriesRecord | CheckpointRecord | RecoveryStateRecor
 
 def encode_hard_state(group: int, hard_state: HardState) -> bytes:
     """Encodes a Raft group's hard state as a write-ahead log record."""
-    return _HEAD.pack(RecordKind.HARD_STATE, group) + _HARD.pack(*hard_state)
+    return _HEAD.pack(RecordKind.HARD_STATE, group) + _HARD_STATE.pack(*hard_state)
 
 
 def encode_entries(
@@ -125,29 +130,32 @@ def encode_entries(
             if size > record_bytes_max and end > start:
                 break
             end += 1
-        run = entries[start:end] if start or end < len(entries) else entries
-        first = run[0].index
-        parts = [_HEAD.pack(RecordKind.ENTRIES, group), _RUN.pack(first, len(run))]
+        fits_one_record = start == 0 and end == len(entries)
+        run = entries if fits_one_record else entries[start:end]  # The usual case needs no copy.
+        first_index = run[0].index
+        last_index = first_index + len(run) - 1
+        parts = [_HEAD.pack(RecordKind.ENTRIES, group), _ENTRIES_HEAD.pack(first_index, len(run))]
         pack = _ENTRY.pack
-        parts += [pack(entry[1], entry[2], len(entry[3])) for entry in run]
-        parts += [entry[3] for entry in run]
+        parts += [pack(entry.term, entry.kind, len(entry.data)) for entry in run]
+        parts += [entry.data for entry in run]
         buffers = coalesce_buffers(parts)
-        yield first, first + len(run) - 1, buffers[0] if len(buffers) == 1 else SplitPayload(buffers)
+        record = buffers[0] if len(buffers) == 1 else SplitPayload(buffers)
+        yield first_index, last_index, record
         start = end
 
 
-def encode_checkpoint(mark: CheckpointRecord) -> bytes:
+def encode_checkpoint(checkpoint: CheckpointRecord) -> bytes:
     """Encodes a checkpoint as a write-ahead log record."""
-    configuration = mark.snapshot.configuration
+    configuration = checkpoint.snapshot.configuration
     parts = [
-        _HEAD.pack(RecordKind.MARK, mark.group),
-        _MARK.pack(
-            *mark.hard_state,
-            mark.base_index,
-            mark.base_term,
-            mark.snapshot.index,
-            mark.snapshot.term,
-            _RESET if mark.reset else 0,
+        _HEAD.pack(RecordKind.MARK, checkpoint.group),
+        _CHECKPOINT.pack(
+            *checkpoint.hard_state,
+            checkpoint.base_index,
+            checkpoint.base_term,
+            checkpoint.snapshot.index,
+            checkpoint.snapshot.term,
+            _RESET if checkpoint.reset else 0,
             configuration.auto_leave,
         ),
         encode_members(configuration),
@@ -155,20 +163,28 @@ def encode_checkpoint(mark: CheckpointRecord) -> bytes:
     return b"".join(parts)
 
 
-def encode_recovery_state(group: int, standing: RecoveryState) -> bytes:
+def encode_recovery_state(group: int, recovery_state: RecoveryState) -> bytes:
     """Encodes a group's recovery state as a write-ahead log record."""
     parts = [
         _HEAD.pack(RecordKind.STANDING, group),
-        _STANDING.pack(standing.stage, standing.complete, standing.log_id, len(standing.known)),
+        _RECOVERY_STATE.pack(
+            recovery_state.stage, recovery_state.complete, recovery_state.log_id, len(recovery_state.known)
+        ),
     ]
-    parts += [_KNOWN.pack(*pair) for pair in standing.known]
+    parts += [_KNOWN_LOG.pack(member, log_id) for member, log_id in recovery_state.known]
     return b"".join(parts)
 
 
 def encode_members(configuration: Configuration) -> bytes:
     """Encodes the four member sets of a Raft configuration, but not its `auto_leave` flag."""
+    member_sets = (
+        configuration.voters,
+        configuration.voters_outgoing,
+        configuration.learners,
+        configuration.learners_next,
+    )
     parts = []
-    for members in configuration[:4]:
+    for members in member_sets:
         parts.append(_COUNT.pack(len(members)))
         parts.append(struct.pack(f"<{len(members)}Q", *sorted(members)))
     return b"".join(parts)
@@ -176,18 +192,24 @@ def encode_members(configuration: Configuration) -> bytes:
 
 def decode_members(payload: bytes, at: int, *, auto_leave: bool) -> tuple[Configuration, int]:
     """Decodes the member sets at offset `at`. Returns the configuration and the end offset. Raises InvalidWalRecord."""
-    sets = []
     try:
-        for _ in range(4):
-            (count,) = _COUNT.unpack_from(payload, at)
-            if count > MEMBERS_COUNT_MAX:
-                raise InvalidWalRecord(f"{count} members")
-            at += 2
-            sets.append(frozenset(struct.unpack_from(f"<{count}Q", payload, at)))
-            at += 8 * count
+        voters, at = _decode_member_set(payload, at)
+        voters_outgoing, at = _decode_member_set(payload, at)
+        learners, at = _decode_member_set(payload, at)
+        learners_next, at = _decode_member_set(payload, at)
     except struct.error as error:
         raise InvalidWalRecord("a configuration is cut short") from error
-    return Configuration(sets[0], sets[1], sets[2], sets[3], auto_leave), at
+    return Configuration(voters, voters_outgoing, learners, learners_next, auto_leave), at
+
+
+def _decode_member_set(payload: bytes, at: int) -> tuple[frozenset[int], int]:
+    """Decodes the member IDs at offset `at`, and returns them with the end offset."""
+    (count,) = _COUNT.unpack_from(payload, at)
+    if count > MEMBERS_COUNT_MAX:
+        raise InvalidWalRecord(f"{count} members")
+    at += _COUNT.size
+    members = frozenset(struct.unpack_from(f"<{count}Q", payload, at))
+    return members, at + count * _MEMBER_ID_BYTES
 
 
 def decode(payload: bytes) -> Record:
@@ -195,9 +217,9 @@ def decode(payload: bytes) -> Record:
     try:
         kind, group = _HEAD.unpack_from(payload)
         if kind == RecordKind.HARD_STATE:
-            if len(payload) != _HEAD.size + _HARD.size:
+            if len(payload) != _HEAD.size + _HARD_STATE.size:
                 raise InvalidWalRecord(f"a hard state of {len(payload)} bytes")
-            return HardStateRecord(group, HardState(*_HARD.unpack_from(payload, _HEAD.size)))
+            return HardStateRecord(group, HardState(*_HARD_STATE.unpack_from(payload, _HEAD.size)))
         if kind == RecordKind.ENTRIES:
             return EntriesRecord(group, _decode_entries(payload))
         if kind == RecordKind.MARK:
@@ -210,8 +232,8 @@ def decode(payload: bytes) -> Record:
 
 
 def _decode_entries(payload: bytes) -> list[LogEntry]:
-    index, count = _RUN.unpack_from(payload, _HEAD.size)
-    at = _HEAD.size + _RUN.size
+    index, count = _ENTRIES_HEAD.unpack_from(payload, _HEAD.size)
+    at = _HEAD.size + _ENTRIES_HEAD.size
     data_at = at + count * _ENTRY.size
     if not 0 < count <= ENTRIES_COUNT_MAX or data_at > len(payload):
         raise InvalidWalRecord(f"{count} entries in {len(payload)} bytes")
@@ -229,36 +251,33 @@ def _decode_entries(payload: bytes) -> list[LogEntry]:
 
 
 def _decode_recovery_state(payload: bytes) -> RecoveryState:
-    stage, complete, log_id, count = _STANDING.unpack_from(payload, _HEAD.size)
-    at = _HEAD.size + _STANDING.size
-    if stage not in _STAGES or complete > 1 or count > MEMBERS_COUNT_MAX or len(payload) != at + count * _KNOWN.size:
+    stage, complete, log_id, count = _RECOVERY_STATE.unpack_from(payload, _HEAD.size)
+    at = _HEAD.size + _RECOVERY_STATE.size
+    has_valid_fields = stage in _STAGES and complete <= 1 and count <= MEMBERS_COUNT_MAX
+    expected_bytes = at + count * _KNOWN_LOG.size
+    if not has_valid_fields or len(payload) != expected_bytes:
         raise InvalidWalRecord(
             f"invalid join state: stage {stage}, {complete}, {count} members in {len(payload)} bytes"
         )
-    known = tuple((member, other) for member, other in _KNOWN.iter_unpack(payload[at:]))
+    known = tuple((member, member_log_id) for member, member_log_id in _KNOWN_LOG.iter_unpack(payload[at:]))
     return RecoveryState(_STAGES[stage], log_id, bool(complete), known)
 
 
 def _decode_checkpoint(payload: bytes, group: int) -> CheckpointRecord:
-    term, vote, commit, base_index, base_term, index, snapshot_term, flags, leave = _MARK.unpack_from(
-        payload, _HEAD.size
-    )
-    if flags > _RESET or leave > 1:
-        raise InvalidWalRecord(f"a mark with flags {flags}, {leave}")
-    configuration, end = decode_members(payload, _HEAD.size + _MARK.size, auto_leave=bool(leave))
+    fields = _CHECKPOINT.unpack_from(payload, _HEAD.size)
+    term, vote, commit, base_index, base_term, snapshot_index, snapshot_term, flags, auto_leave = fields
+    if flags > _RESET or auto_leave > 1:
+        raise InvalidWalRecord(f"a mark with flags {flags}, {auto_leave}")
+    configuration, end = decode_members(payload, _HEAD.size + _CHECKPOINT.size, auto_leave=bool(auto_leave))
     if end != len(payload):
         raise InvalidWalRecord(f"{len(payload) - end} bytes too many")
-    if base_index > index:
-        raise InvalidWalRecord(f"compacted to {base_index}, beyond the snapshot at {index}")
+    if base_index > snapshot_index:
+        raise InvalidWalRecord(f"compacted to {base_index}, beyond the snapshot at {snapshot_index}")
     return CheckpointRecord(
         group,
         HardState(term, vote, commit),
         base_index,
         base_term,
-        SnapshotMeta(index, snapshot_term, configuration),
+        SnapshotMeta(snapshot_index, snapshot_term, configuration),
         bool(flags & _RESET),
     )
-
-
-_KINDS = tuple(EntryKind)
-_STAGES = {int(stage): stage for stage in RecoveryStage}

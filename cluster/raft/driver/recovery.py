@@ -32,7 +32,7 @@ class LiveWalRecords:
 
     def __init__(self) -> None:
         self._spans: deque[RecordEntryRange] = deque()
-        self._mark_lsn = 0
+        self._checkpoint_lsn = 0
 
     def on_entries_written(self, first: int, last: int, lsn: int) -> None:
         """Records that the WAL record `lsn` holds Raft entries `first` to `last`, replacing all from `first` on."""
@@ -46,7 +46,7 @@ class LiveWalRecords:
 
     def on_checkpoint_written(self, base_index: int, lsn: int, *, reset: bool) -> None:
         """Records a checkpoint at `lsn`. Log entries up to `base_index`, or all with `reset`, are no longer needed."""
-        self._mark_lsn = lsn
+        self._checkpoint_lsn = lsn
         spans = self._spans
         if reset:
             spans.clear()
@@ -55,7 +55,7 @@ class LiveWalRecords:
 
     @property
     def min_lsn(self) -> int:
-        return min(self._mark_lsn, self._spans[0].lsn) if self._spans else self._mark_lsn
+        return min(self._checkpoint_lsn, self._spans[0].lsn) if self._spans else self._checkpoint_lsn
 
 
 class RecoveredGroup:
@@ -70,18 +70,20 @@ class RecoveredGroup:
         """Whether a checkpoint record was read. Without one, the start of the log is unknown."""
         self.spans = LiveWalRecords()
         self._base = (0, 0)
+        """The index and term of the last entry that compaction has removed."""
         self._entries: list[LogEntry] = []
 
-    def apply_checkpoint(self, mark: CheckpointRecord, lsn: int) -> None:
-        if mark.reset:
+    def apply_checkpoint(self, checkpoint: CheckpointRecord, lsn: int) -> None:
+        if checkpoint.reset:
             self._entries = []
         elif self._entries:
-            del self._entries[: max(0, mark.base_index + 1 - self._entries[0].index)]
-        self._base = (mark.base_index, mark.base_term)
-        self.hard_state = mark.hard_state
-        self.snapshot = mark.snapshot
+            compacted_count = max(0, checkpoint.base_index + 1 - self._entries[0].index)
+            del self._entries[:compacted_count]
+        self._base = (checkpoint.base_index, checkpoint.base_term)
+        self.hard_state = checkpoint.hard_state
+        self.snapshot = checkpoint.snapshot
         self.has_checkpoint = True
-        self.spans.on_checkpoint_written(mark.base_index, lsn, reset=mark.reset)
+        self.spans.on_checkpoint_written(checkpoint.base_index, lsn, reset=checkpoint.reset)
 
     def apply_entries(self, entries: list[LogEntry], lsn: int) -> None:
         """Adds consecutive entries read from the WAL at `lsn`.
@@ -94,10 +96,9 @@ class RecoveredGroup:
         last = entries[-1].index
         self.spans.on_entries_written(first, last, lsn)
         start = self._entries[0].index if self._entries else first
-        if first > start + len(self._entries):
-            raise InvalidWalRecord(
-                f"entries {start + len(self._entries)}..{first - 1} of group {self.group} are missing"
-            )
+        end = start + len(self._entries)
+        if first > end:
+            raise InvalidWalRecord(f"entries {end}..{first - 1} of group {self.group} are missing")
         if first <= start:
             self._entries = entries
             return

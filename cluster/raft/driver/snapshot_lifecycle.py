@@ -10,6 +10,7 @@ the earlier log. A file is written only to send it to another member, and is rem
 """
 
 import asyncio
+import sys
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from functools import partial
@@ -74,13 +75,14 @@ class SnapshotLifecycle:
         self._installing: dict[int, deque[SnapshotMeta | None]] = {}
         """The queued restores of each group: a leader's snapshot, or None for a rebuild from local data."""
         self._sending: set[tuple[int, int]] = set()
+        """The group ID and the target member of each transfer in progress."""
         self._exporting: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.completed_count = 0
 
     def is_busy(self, group_id: int) -> bool:
         """Returns whether a snapshot of the group is being taken, installed, sent or exported."""
         is_exporting = group_id in self._exporting and self._exporting[group_id].locked()
-        is_sending = any(number == group_id for number, _ in self._sending)
+        is_sending = any(sending_group == group_id for sending_group, _ in self._sending)
         return is_exporting or is_sending or group_id in self._taking or group_id in self._installing
 
     # Taking
@@ -99,8 +101,9 @@ class SnapshotLifecycle:
             return
         group.taking_snapshot = True
         meta = _begin_snapshot(group)
-        make = partial(self._persist, group) if group.is_on_disk else self._freeze_state(group, meta)
-        self._taking[group.group_id] = self._host.spawn(self._write_and_compact(group, meta, make), "raft-snapshot")
+        write_state = partial(self._persist, group) if group.is_on_disk else self._freeze_state(group, meta)
+        work = self._write_and_compact(group, meta, write_state)
+        self._taking[group.group_id] = self._host.spawn(work, "raft-snapshot")
 
     async def file_bytes(self, group: RaftGroup) -> int:
         """Returns the size of an in-memory state's latest snapshot, or 0 if it has none. Raises OSError."""
@@ -167,11 +170,12 @@ class SnapshotLifecycle:
         )
 
     async def _persist(self, group: RaftGroup) -> int:
+        """Makes an on-disk state durable. Returns 0 as the snapshot's size, because it writes no file."""
         await group.machine.persist()
         return 0
 
     async def _write_and_compact(
-        self, group: RaftGroup, meta: SnapshotMeta, make: Callable[[], Awaitable[int]]
+        self, group: RaftGroup, meta: SnapshotMeta, write_state: Callable[[], Awaitable[int]]
     ) -> None:
         host = self._host
         try:
@@ -182,7 +186,7 @@ class SnapshotLifecycle:
                     # The state is persisted as it is now, so the snapshot also covers the entries applied meanwhile.
                     meta = _begin_snapshot(group)
             began_s = self._clock.monotonic_s()
-            size = await make()
+            size = await write_state()
             if group.is_restoring or meta.index <= group.snapshot.index:
                 return
             base_index = self._first_retained_index(group, meta.index) - 1
@@ -208,10 +212,13 @@ class SnapshotLifecycle:
         """Returns the index of the first entry to retain after taking a snapshot at `index`."""
         log = group.log
         options = self._host.options
-        first = max(min(index - options.trailing_entries, log.last_index()) + 1, log.first_index())
+        last_dropped = min(index - options.trailing_entries, log.last_index())
+        first = max(last_dropped + 1, log.first_index())
+        if first > index:
+            return first
         kept_bytes = 0
         kept_bytes_max = min(options.trailing_bytes, group.trailing_bytes or options.trailing_bytes)
-        for entry in reversed(log.entries(first, index + 1, 1 << 62) if first <= index else []):
+        for entry in reversed(log.entries(first, index + 1, sys.maxsize)):
             kept_bytes += len(entry.data)
             if kept_bytes > kept_bytes_max:
                 return entry.index + 1
@@ -292,7 +299,9 @@ class SnapshotLifecycle:
         while index < end:
             entries = log.entries(index, end, REBUILD_STEP_BYTES)
             index = entries[-1].index + 1
-            if not group.machine.apply([entry for entry in entries if entry.kind is EntryKind.COMMAND and entry.data]):
+            commands = [entry for entry in entries if entry.kind is EntryKind.COMMAND and entry.data]
+            is_finished = group.machine.apply(commands)
+            if not is_finished:
                 await group.machine.pause()
             await asyncio.sleep(0)
         group.end_rebuild()
@@ -331,7 +340,8 @@ class SnapshotLifecycle:
         meta = group.log.snapshot()
         if not (group.is_restoring or group.is_stored_state_ahead):
             meta = SnapshotMeta(core.applied_index, group.applied_term, core.configuration)
-            await self._freeze_state(group, meta)()
+            write_state = self._freeze_state(group, meta)
+            await write_state()
         return meta
 
     async def export(self, group: RaftGroup) -> tuple[SnapshotMeta, OpenSnapshotFile]:
@@ -340,30 +350,31 @@ class SnapshotLifecycle:
         Raises FileNotFoundError if no such snapshot is currently available.
         """
         store = self._host.store
-        number = group.group_id
-        wanted = group.core.applied_index
+        group_id = group.group_id
+        index_min = group.core.applied_index
         if group.is_on_disk:
-            async with self._exporting[number]:
+            async with self._exporting[group_id]:
                 meta = await self._export_on_disk_state(group)
-                source = await store.open_for_sending(number, meta)
+                source = await store.open_for_sending(group_id, meta)
                 # The open file stays readable after removal, and nothing else needs it.
-                await store.remove(number, meta)
+                await store.remove(group_id, meta)
         else:
-            await self._ensure_snapshot_covers(group, wanted)
+            await self._ensure_snapshot_covers(group, index_min)
             meta = group.log.snapshot()
-            source = await store.open_for_sending(number, meta)
-        if meta.index < wanted:
+            source = await store.open_for_sending(group_id, meta)
+        if meta.index < index_min:
             await source.close()
-            raise FileNotFoundError(f"the state of group {number} is being replaced")
+            raise FileNotFoundError(f"the state of group {group_id} is being replaced")
         return meta, source
 
     async def _ensure_snapshot_covers(self, group: RaftGroup, index: int) -> None:
         """Takes snapshots of a group with an in-memory state machine until one covers the log index `index`."""
         while group.log.snapshot().index < index:
             self.take_snapshot(group)
-            await asyncio.wait(
-                [self._taking.get(group.group_id) or asyncio.create_task(asyncio.sleep(RETRY_INTERVAL_S))]
-            )
+            task = self._taking.get(group.group_id)
+            if task is None:  # No snapshot is possible at the moment.
+                task = asyncio.create_task(asyncio.sleep(RETRY_INTERVAL_S))
+            await asyncio.wait([task])
 
     async def _transfer(self, group: RaftGroup, message: RaftMessage, meta: SnapshotMeta) -> None:
         key = (group.group_id, message.target)

@@ -171,10 +171,10 @@ class SnapshotStore:
             raise ReplicaCorrupted(path, 0, "the snapshot that the log names is missing") from error
         try:
             reader = _Reader(file, path, await file.size())
-            found = await reader.read_header()
-            if found != (group, meta):
+            file_group, file_meta = await reader.read_header()
+            if file_group != group or file_meta != meta:
                 raise reader.corruption_error(
-                    f"holds group {found[0]} at {found[1].index}, not group {group} at {meta.index}"
+                    f"holds group {file_group} at {file_meta.index}, not group {group} at {meta.index}"
                 )
             while (chunk := await reader.read_chunk()) is not None:
                 yield chunk
@@ -215,12 +215,15 @@ class SnapshotWriter:
         self._file = file
         self._parts = [header]
         self._buffered = len(header)
-        self._at = self._data_bytes = self._count = 0
+        self._offset = 0
+        """The file offset at which the buffered data will be written."""
+        self._data_bytes = 0
+        self._chunk_count = 0
 
     @property
     def size(self) -> int:
         """The current size of the file, including buffered data."""
-        return self._at + self._buffered
+        return self._offset + self._buffered
 
     async def add(self, chunk: bytes) -> None:
         if len(chunk) > CHUNK_BYTES_MAX:
@@ -230,28 +233,28 @@ class SnapshotWriter:
         self._parts += (_CHUNK.pack(len(chunk), google_crc32c.value(chunk)), chunk)
         self._buffered += _CHUNK.size + len(chunk)
         self._data_bytes += len(chunk)
-        self._count += 1
+        self._chunk_count += 1
         if self._buffered >= BUFFER_BYTES:
             await self._write()
 
     async def finish(self) -> None:
         """Writes the footer and flushes the buffered data to the file."""
-        totals = _TOTALS.pack(self._data_bytes, self._count, _END_MAGIC)
+        totals = _TOTALS.pack(self._data_bytes, self._chunk_count, _END_MAGIC)
         self._parts += (_CHUNK.pack(0, google_crc32c.value(totals)), totals)
         self._buffered += _FOOTER_BYTES
         await self._write()
 
     async def _write(self) -> None:
-        await self._file.pwrite(self._parts, self._at)
-        self._at += self._buffered
+        await self._file.pwrite(self._parts, self._offset)
+        self._offset += self._buffered
         self._parts = []
         self._buffered = 0
 
 
 def encode_header(group: int, meta: SnapshotMeta) -> bytes:
     """Encodes the header of a snapshot file."""
-    leave = meta.configuration.auto_leave
-    body = _HEADER.pack(_MAGIC, _VERSION, group, meta.index, meta.term, leave) + encode_members(meta.configuration)
+    fixed_fields = _HEADER.pack(_MAGIC, _VERSION, group, meta.index, meta.term, meta.configuration.auto_leave)
+    body = fixed_fields + encode_members(meta.configuration)
     return _LENGTH.pack(len(body)) + body + _LENGTH.pack(google_crc32c.value(body))
 
 
@@ -263,10 +266,10 @@ class _Reader:
         self._path = path
         self._size = size
         self._buffer = b""
-        self._start = 0
-        self._at = 0
+        self._buffer_offset = 0
+        self._offset = 0
         self._data_bytes = 0
-        self._count = 0
+        self._chunk_count = 0
 
     async def read_header(self) -> tuple[int, SnapshotMeta]:
         (length,) = _LENGTH.unpack(await self._read_exactly(_LENGTH.size))
@@ -276,11 +279,11 @@ class _Reader:
         (crc,) = _LENGTH.unpack(await self._read_exactly(_LENGTH.size))
         if google_crc32c.value(body) != crc or length < _HEADER.size:
             raise self.corruption_error("the header's checksum is wrong")
-        magic, version, group, index, term, leave = _HEADER.unpack_from(body)
+        magic, version, group, index, term, auto_leave = _HEADER.unpack_from(body)
         if magic != _MAGIC or version != _VERSION:
             raise self.corruption_error(f"not a snapshot of version {_VERSION}")
         try:
-            configuration, _ = decode_members(body, _HEADER.size, auto_leave=bool(leave))
+            configuration, _ = decode_members(body, _HEADER.size, auto_leave=bool(auto_leave))
         except InvalidWalRecord as error:
             raise self.corruption_error(str(error)) from error
         return group, SnapshotMeta(index, term, configuration)
@@ -290,11 +293,10 @@ class _Reader:
         length, crc = _CHUNK.unpack(await self._read_exactly(_CHUNK.size))
         if length == 0:
             totals = await self._read_exactly(_TOTALS.size)
-            if (
-                google_crc32c.value(totals) != crc
-                or _TOTALS.unpack(totals) != (self._data_bytes, self._count, _END_MAGIC)
-                or self._at != self._size
-            ):
+            is_intact = google_crc32c.value(totals) == crc
+            totals_match = _TOTALS.unpack(totals) == (self._data_bytes, self._chunk_count, _END_MAGIC)
+            is_end_of_file = self._offset == self._size
+            if not (is_intact and totals_match and is_end_of_file):
                 raise self.corruption_error("the footer does not match the file's contents")
             return None
         if length > CHUNK_BYTES_MAX:
@@ -303,21 +305,21 @@ class _Reader:
         if google_crc32c.value(data) != crc:
             raise self.corruption_error("a chunk's checksum is wrong")
         self._data_bytes += length
-        self._count += 1
+        self._chunk_count += 1
         return data
 
     async def _read_exactly(self, length: int) -> bytes:
-        if self._at + length > self._size:
+        if self._offset + length > self._size:
             raise self.corruption_error("the file is cut short")
-        begin = self._at - self._start
+        begin = self._offset - self._buffer_offset
         if begin + length > len(self._buffer):
-            self._buffer = await self._file.pread(max(length, BUFFER_BYTES), self._at)
-            self._start = self._at
+            self._buffer = await self._file.pread(max(length, BUFFER_BYTES), self._offset)
+            self._buffer_offset = self._offset
             begin = 0
             if len(self._buffer) < length:
                 raise self.corruption_error("the file is cut short")
-        self._at += length
+        self._offset += length
         return self._buffer[begin : begin + length]
 
     def corruption_error(self, reason: str) -> ReplicaCorrupted:
-        return ReplicaCorrupted(self._path, self._at, reason)
+        return ReplicaCorrupted(self._path, self._offset, reason)

@@ -43,6 +43,8 @@ _DIGITS_MAX = 20
 RECORDS_PER_STEP = 1000
 """Number of records replayed before yielding to the event loop."""
 _LOG_ID_CLOCK_BITS = 64 - LOG_ID_CLOCK_SHIFT
+_PARTICIPATED = (RecoveryStage.SETTLED, RecoveryStage.BEHIND)
+"""The stages of a member that has counted in quorums with its current log."""
 
 
 class OpenedLog(NamedTuple):
@@ -94,7 +96,7 @@ async def open_log(
     names = await disk.list(directory)
     tombstones = Tombstones(disk, directory)
     await tombstones.load(names)
-    groups = {number: group for number, group in groups.items() if number not in tombstones.groups}
+    groups = {group_id: group for group_id, group in groups.items() if group_id not in tombstones.groups}
     quarantined = tuple(await quarantine.list_quarantined(disk, directory, names))
     return OpenedLog(wal, groups, incarnation, has_lost_power, quarantined, tombstones)
 
@@ -118,7 +120,8 @@ async def set_unsynced_marker(disk: Disk, directory: str, *, may_be: bool) -> No
 
 async def _replay(directory: str, records: RecoveredWal, progress: Callable[[int], None]) -> dict[int, RecoveredGroup]:
     replay = LogReplay()
-    done = count = 0
+    done = 0
+    count = 0
     reading = aiter(records)
     try:
         async for lsn, payload in reading:
@@ -141,7 +144,9 @@ async def _replay(directory: str, records: RecoveredWal, progress: Callable[[int
 async def next_incarnation(disk: Disk, clock: Clock, directory: str) -> int:
     """Persists and returns a new, higher incarnation number. Raises ReplicaCorrupted, SyncFailed, OSError."""
     path = f"{directory}/incarnation"
-    previous = _parse_incarnation(path, await disk.read(path)) if await disk.exists(path) else 0
+    previous = 0
+    if await disk.exists(path):
+        previous = _parse_incarnation(path, await disk.read(path))
     incarnation = max(previous + 1, int(clock.wall_s() * 1000))
     text = str(incarnation).encode()
     await replace_file(disk, path, b"%s %08x\n" % (text, google_crc32c.value(text)))
@@ -177,7 +182,7 @@ class _InitialState(NamedTuple):
 
     log: MemoryLog
     hard_state: HardState
-    standing: RecoveryState
+    recovery_state: RecoveryState
     spans: LiveWalRecords
 
 
@@ -213,10 +218,9 @@ class GroupOpener:
         self._has_lost_power = opened.has_lost_power
         # A member that has participated has its data, so a group that its log lacks is new, as after an upgrade. It is
         # not enough that the log has some group: a crash may have interrupted the creation of the others.
-        self._must_recover = options.has_added_members and not any(
-            group.recovery_state.stage in (RecoveryStage.SETTLED, RecoveryStage.BEHIND)
-            for group in opened.groups.values()
-        )
+        has_participated = any(group.recovery_state.stage in _PARTICIPATED for group in opened.groups.values())
+        self._must_recover = options.has_added_members and not has_participated
+        """Whether new groups start as RECOVERING instead of JOINING."""
 
     async def open(
         self, group_id: int, machine: GroupStateMachine, voters: Sequence[int], origin: GroupOrigin | None = None
@@ -240,7 +244,7 @@ class GroupOpener:
         # A group that is missing from this log may have been in a quarantined one. For a member that joined an existing
         # group, the local configuration cannot show whether this is its first log.
         lost = bool(self.quarantined) or not voters or self._must_recover
-        return await self._bootstrap(group_id, machine, configuration, lost=lost, before=recovered)
+        return await self._bootstrap(group_id, machine, configuration, lost=lost, remnant=recovered)
 
     async def begin_incarnation(self) -> int:
         """Allocates another incarnation, and returns it. Raises SyncFailed, OSError."""
@@ -251,12 +255,13 @@ class GroupOpener:
         """Creates a Raft group whose log starts at `origin`."""
         meta = origin.snapshot
         stage = RecoveryStage.SETTLED if origin.is_first_log else RecoveryStage.RECOVERING
-        standing = RecoveryState(stage, self._new_log_id(), complete=False)
-        start = _InitialState(MemoryLog(meta), HardState(meta.term, 0, meta.index), standing, LiveWalRecords())
+        recovery_state = RecoveryState(stage, self._new_log_id(), complete=False)
+        hard_state = HardState(term=meta.term, commit=meta.index)
+        start = _InitialState(MemoryLog(meta), hard_state, recovery_state, LiveWalRecords())
         await self._store.prepare_directory(group_id, SnapshotMeta())
-        mark = CheckpointRecord(group_id, start.hard_state, meta.index, meta.term, meta, reset=True)
+        checkpoint = CheckpointRecord(group_id, start.hard_state, meta.index, meta.term, meta, reset=True)
         self.opening[group_id] = start.spans
-        await self._log.persist_new_group(mark, standing, start.spans)
+        await self._log.persist_new_group(checkpoint, recovery_state, start.spans)
         return self._make_group(group_id, machine, start, is_initial_member=False)
 
     async def _bootstrap(
@@ -266,20 +271,20 @@ class GroupOpener:
         configuration: Configuration,
         *,
         lost: bool,
-        before: RecoveredGroup | None,
+        remnant: RecoveredGroup | None,
     ) -> RaftGroup:
-        """Creates a Raft group with a new log. `lost` means an earlier log existed; `before` is its remnant."""
+        """Creates a Raft group with a new log. `lost` means an earlier log existed; `remnant` is what is left of it."""
         if machine.stored_index and not lost:
             # A new group would skip its first entries, mistaking them for those that this state already contains.
             raise ReplicaCorrupted("wal", 0, f"group {group_id} has a state, but the log has no record of it")
         stage = RecoveryStage.RECOVERING if lost else RecoveryStage.JOINING
-        standing = RecoveryState(stage, self._new_log_id(), complete=not lost)
-        hard_state = HardState() if before is None else before.hard_state._replace(commit=0)
-        spans = LiveWalRecords() if before is None else before.spans
-        start = _InitialState(MemoryLog(SnapshotMeta(0, 0, configuration)), hard_state, standing, spans)
+        recovery_state = RecoveryState(stage, self._new_log_id(), complete=not lost)
+        hard_state = HardState() if remnant is None else remnant.hard_state._replace(commit=0)
+        spans = LiveWalRecords() if remnant is None else remnant.spans
+        start = _InitialState(MemoryLog(SnapshotMeta(0, 0, configuration)), hard_state, recovery_state, spans)
         await self._store.prepare_directory(group_id, start.log.snapshot())
-        mark = CheckpointRecord(group_id, hard_state, 0, 0, start.log.snapshot(), reset=True)
-        await self._log.persist_new_group(mark, standing, spans)
+        checkpoint = CheckpointRecord(group_id, hard_state, 0, 0, start.log.snapshot(), reset=True)
+        await self._log.persist_new_group(checkpoint, recovery_state, spans)
         return self._make_group(group_id, machine, start, is_initial_member=bool(configuration.voters))
 
     async def _open_existing_group(
@@ -290,7 +295,7 @@ class GroupOpener:
             log = recovered.build_log()
         except InvalidWalRecord as error:
             raise ReplicaCorrupted("wal", 0, str(error)) from error
-        if self._has_lost_power and recovered.recovery_state.stage in (RecoveryStage.SETTLED, RecoveryStage.BEHIND):
+        if self._has_lost_power and recovered.recovery_state.stage in _PARTICIPATED:
             recovered.recovery_state = recovered.recovery_state._replace(
                 stage=RecoveryStage.BEHIND, log_id=self._new_log_id()
             )
@@ -322,16 +327,17 @@ class GroupOpener:
                 snapshot.configuration,
                 snapshot.index,
                 self._runtime.random.integer,
-                start.standing,
+                start.recovery_state,
             )
         except ValueError as error:
             raise ReplicaCorrupted("wal", 0, f"group {group_id}: {error}") from error
-        return RaftGroup(group_id, core, start.log, machine, start.hard_state, start.standing, start.spans)
+        return RaftGroup(group_id, core, start.log, machine, start.hard_state, start.recovery_state, start.spans)
 
     def _new_log_id(self) -> int:
         """Returns a unique log ID that is normally greater than those of the member's earlier logs."""
-        clock = self._incarnation & ((1 << _LOG_ID_CLOCK_BITS) - 1)
-        return (clock << LOG_ID_CLOCK_SHIFT) | self._runtime.random.integer(1, 1 << LOG_ID_CLOCK_SHIFT)
+        timestamp = self._incarnation & ((1 << _LOG_ID_CLOCK_BITS) - 1)
+        random_bits = self._runtime.random.integer(1, 1 << LOG_ID_CLOCK_SHIFT)
+        return (timestamp << LOG_ID_CLOCK_SHIFT) | random_bits
 
     def _raft_config(self, *, is_initial_member: bool) -> RaftConfig:
         options = self._options

@@ -119,14 +119,16 @@ class StreamTransport:
             channel = create_channel(address, net=self._net, random=self._random)
             self.count_member_traffic(channel, target)
             try:
-                return wire.decode_snapshot_response(await pb_grpc.RaftStub(channel).InstallSnapshot(encode_chunks()))
+                response = await pb_grpc.RaftStub(channel).InstallSnapshot(encode_chunks())
+                return wire.decode_snapshot_response(response)
             except grpc.aio.AioRpcError as error:
                 raise ConnectionError(error.details()) from error
             finally:
                 await channel.close()
 
         installed = await stream_snapshot(open_stream, announcement, source)
-        self.counters[target].snapshots_sent += installed
+        if installed:
+            self.counters[target].snapshots_sent += 1
         return installed
 
     async def run(self) -> None:
@@ -193,10 +195,10 @@ class StreamTransport:
         if cluster_id != self.cluster_id:
             self.on_other_cluster(cluster_id)
             return None
-        before = self._incoming.get(source)
-        if before is not None:
+        previous = self._incoming.get(source)
+        if previous is not None:
             # The previous stream may be half-open.
-            before.abort()
+            previous.abort()
         self._incoming[source] = stream
         return self.counters[source].traffic
 
@@ -206,6 +208,7 @@ class StreamTransport:
             return
         source = messages[0].message.source
         last = messages[-1].message
+        # Testing `reject` first saves a call for most messages.
         if last.reject and is_marked_busy(last) and source in self._peers:
             self._peers[source].keep_alive()
         for _, message in messages:
@@ -235,6 +238,7 @@ class _Peer:
         self._transport = transport
         self._counters = transport.counters[target]
         self._queue: deque[tuple[GroupMessage, int]] = deque()
+        """The unsent messages, each with the size of its entries' data. `_bytes` is the sum of the sizes."""
         self._bytes = 0
         self._stream: SendingStream | None = None
         self._is_sending = False
@@ -251,8 +255,9 @@ class _Peer:
             return
         for item in messages:
             message = item.message
-            size = sum([len(entry[3]) for entry in message.entries]) if message.entries else 0
-            if len(self._queue) >= QUEUE_MESSAGES_MAX or (self._queue and self._bytes + size > QUEUE_BYTES_MAX):
+            size = sum([len(entry.data) for entry in message.entries]) if message.entries else 0
+            exceeds_bytes_max = self._queue and self._bytes + size > QUEUE_BYTES_MAX  # An empty queue accepts any size.
+            if len(self._queue) >= QUEUE_MESSAGES_MAX or exceeds_bytes_max:
                 self._counters.dropped_queue_full += 1
                 self._transport.report_unreachable(self._target)
                 continue
@@ -276,7 +281,8 @@ class _Peer:
         if stream is None or stream.full or self._is_sending:
             return False
         if isinstance(messages, RepeatedBatch):
-            encoded = messages.encoded = messages.encoded or wire.encode(messages)
+            encoded = messages.encoded or wire.encode(messages)
+            messages.encoded = encoded
         elif len(messages) == 1:
             encoded = wire.encode(messages)
         else:
@@ -308,7 +314,7 @@ class _Peer:
     async def keep_connected(self) -> None:
         failures = 0
         while True:
-            failures += 1
+            failures += 1  # An attempt counts as failed unless the peer responds.
             try:
                 stream = self._stream = await self._transport.connect(self._target, self._drain_queue)
                 try:
@@ -319,7 +325,7 @@ class _Peer:
                     stream.abort()
                 if stream.has_received_data:
                     failures = 0
-            except KeyError:
+            except KeyError:  # The peer's address was removed.
                 return
             except OSError:
                 pass
@@ -349,9 +355,8 @@ class _Servicer(pb_grpc.RaftServicer):
         if receiver is None:
             await context.abort(grpc.StatusCode.UNAVAILABLE, "the Raft host is not running")
         try:
-            return wire.encode_snapshot_response(
-                await receiver.receive_snapshot(self._decode_chunks(request_iterator, context))
-            )
+            receipt = await receiver.receive_snapshot(self._decode_chunks(request_iterator, context))
+            return wire.encode_snapshot_response(receipt)
         except ValueError as error:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
 

@@ -39,37 +39,42 @@ async def stream_snapshot(
 ) -> bool:
     """Sends a snapshot, with retries. Returns whether the target installed it."""
     failures = 0
-    held_before = 0
+    received_max = 0
     while failures < ATTEMPTS_MAX:
         try:
             receipt = await open_stream(_metadata_only_stream(announcement, source.size))
-            held = receipt.received_bytes
-            if not receipt.installed and held <= source.size:
-                receipt = await open_stream(_chunks_from_offset(announcement, source, held))
+            received = receipt.received_bytes
+            if not receipt.installed and received <= source.size:
+                receipt = await open_stream(_chunks_from_offset(announcement, source, received))
             if receipt.installed:
                 return True
         except ConnectionError:
-            held = held_before
-        failures = 0 if held > held_before else failures + 1
-        held_before = max(held, held_before)
+            received = received_max
+        failures = 0 if received > received_max else failures + 1
+        received_max = max(received, received_max)
         await asyncio.sleep(retry_pause_s)
     return False
 
 
 async def _metadata_only_stream(announcement: GroupMessage, total: int) -> AsyncIterator[SnapshotChunk]:
-    yield SnapshotChunk(announcement, total, 0, b"", 0)
+    yield SnapshotChunk(announcement, total_bytes=total, offset=0, data=b"", crc=0)
 
 
 async def _chunks_from_offset(
     announcement: GroupMessage, source: OpenSnapshotFile, offset: int
 ) -> AsyncIterator[SnapshotChunk]:
-    first: GroupMessage | None = announcement
-    while offset < source.size or first is not None:
+    """Yields the chunks from `offset` on, at least one. Only the first has the announcement and the total size."""
+    is_first = True
+    while is_first or offset < source.size:
         data = await source.read(STREAM_CHUNK_BYTES, offset)
-        yield SnapshotChunk(first, source.size if first else 0, offset, data, google_crc32c.value(data))
+        crc = google_crc32c.value(data)
+        if is_first:
+            yield SnapshotChunk(announcement, source.size, offset, data, crc)
+        else:
+            yield SnapshotChunk(None, 0, offset, data, crc)
         if not data:
             return
-        first = None
+        is_first = False
         offset += len(data)
 
 
@@ -83,6 +88,7 @@ class _IncomingSnapshot:
     file: File
     received: int = 0
     busy: bool = False
+    """Whether a stream is writing the file, or the file is being discarded."""
 
 
 class IncomingSnapshots:
@@ -92,6 +98,7 @@ class IncomingSnapshots:
         self._store = store
         self._spawn = spawn
         self._transfers: dict[tuple[int, int], _IncomingSnapshot] = {}
+        """The transfers by group ID and sending member, oldest first."""
 
     async def receive(
         self, first: SnapshotChunk, announcement: GroupMessage, rest: AsyncIterator[SnapshotChunk]
@@ -103,16 +110,17 @@ class IncomingSnapshots:
         """
         transfer = await self._get_or_create_transfer(announcement, first.total_bytes)
         if transfer.busy:
-            return SnapshotReceipt(transfer.received, False), False
+            return SnapshotReceipt(transfer.received, installed=False), False
         transfer.busy = True
         try:
             await self._write_chunk(transfer, first)
             async for chunk in rest:
                 await self._write_chunk(transfer, chunk)
             if transfer.received < transfer.total:
-                return SnapshotReceipt(transfer.received, False), False
-            whole = await self._verify_and_publish(announcement, transfer)
-            return SnapshotReceipt(transfer.received if whole else 0, False), whole
+                return SnapshotReceipt(transfer.received, installed=False), False
+            is_valid = await self._verify_and_publish(announcement, transfer)
+            received_bytes = transfer.received if is_valid else 0
+            return SnapshotReceipt(received_bytes, installed=False), is_valid
         finally:
             transfer.busy = False
             asyncio.get_running_loop().call_later(
@@ -124,7 +132,8 @@ class IncomingSnapshots:
 
     async def discard_group(self, group: int) -> None:
         """Discards the partly received snapshots of a group that no stream is writing."""
-        for key in [key for key in self._transfers if key[0] == group]:
+        keys = [(group_id, sender) for group_id, sender in self._transfers if group_id == group]
+        for key in keys:
             if key in self._transfers and not self._transfers[key].busy:
                 await self._discard_transfer(key)
 
@@ -141,11 +150,10 @@ class IncomingSnapshots:
             raise ValueError("a snapshot stream must begin with its announcement")
         key = (announcement.group, message.source)
         transfer = self._transfers.get(key)
-        if transfer is not None and (transfer.meta, transfer.total) == (meta, total):
-            return transfer
-        if transfer is not None and transfer.busy:
-            return transfer
         if transfer is not None:
+            is_same_snapshot = transfer.meta == meta and transfer.total == total
+            if is_same_snapshot or transfer.busy:
+                return transfer
             await self._discard_transfer(key)
         while len(self._transfers) >= TRANSFERS_MAX:
             await self._discard_transfer(next(iter(self._transfers)))

@@ -84,12 +84,16 @@ def encode(messages: Sequence[GroupMessage]) -> list[bytes]:
         tail = _encode_snapshot(message.snapshot) if message.snapshot is not None else b""
         size = len(context) + len(tail)
         if entries:
-            size += _ENTRY.size * len(entries) + sum([len(entry[3]) for entry in entries])
+            data_bytes = sum([len(entry.data) for entry in entries])
+            size += _ENTRY.size * len(entries) + data_bytes
+        flags = _REJECT if message.reject else 0
+        if message.withheld:
+            flags |= _WITHHELD
         parts.append(
             _HEAD.pack(
                 size,
                 message.kind,
-                message.reject * _REJECT | message.withheld * _WITHHELD,
+                flags,
                 len(context),
                 len(entries),
                 group,
@@ -106,8 +110,8 @@ def encode(messages: Sequence[GroupMessage]) -> list[bytes]:
         parts.append(context)
         if entries:
             pack = _ENTRY.pack
-            parts += [pack(entry[1], entry[2], len(entry[3])) for entry in entries]
-            parts += [entry[3] for entry in entries]
+            parts += [pack(entry.term, entry.kind, len(entry.data)) for entry in entries]
+            parts += [entry.data for entry in entries]
         if tail:
             parts.append(tail)
     return coalesce_buffers(parts)
@@ -115,7 +119,8 @@ def encode(messages: Sequence[GroupMessage]) -> list[bytes]:
 
 def read_message_size(data: bytearray, at: int) -> int:
     """Returns the size of the message whose header is at `at`. Raises ValueError if it exceeds MESSAGE_BYTES_MAX."""
-    size = HEAD_BYTES + int(_SIZE.unpack_from(data, at)[0])
+    (body_bytes,) = _SIZE.unpack_from(data, at)
+    size = HEAD_BYTES + int(body_bytes)
     if size > MESSAGE_BYTES_MAX:
         raise ValueError(f"a message of {size} bytes")
     return size
@@ -131,15 +136,18 @@ def decode(data: memoryview, kinds: Mapping[int, MessageKind] = _STREAMED_KINDS)
 
 def _decode(data: memoryview, kinds: Mapping[int, MessageKind]) -> GroupMessage:
     (
-        _, number, flags, context_bytes, count,
+        _, kind_number, flags, context_bytes, count,
         group, source, target, term, index, log_term, commit, reject_hint, log_id,
     ) = _HEAD.unpack_from(data)  # fmt: skip
-    kind = kinds.get(number)
-    if kind is None or not source or not target or flags > _REJECT | _WITHHELD:
-        raise ValueError(f"a message of kind {number} from {source} to {target}, flags {flags}")
+    kind = kinds.get(kind_number)
+    has_unknown_flags = flags > (_REJECT | _WITHHELD)
+    if kind is None or not source or not target or has_unknown_flags:
+        raise ValueError(f"a message of kind {kind_number} from {source} to {target}, flags {flags}")
     # The index of a TRANSFER_LEADER is a member's id, which may be any number of 64 bits.
     log_index = 0 if kind is MessageKind.TRANSFER_LEADER else index
-    if context_bytes > CONTEXT_BYTES_MAX or (term | log_index | log_term | commit | reject_hint | log_id) >= NUMBER_END:
+    # NUMBER_END is a power of two, so one comparison checks all numbers.
+    has_overflow = (term | log_index | log_term | commit | reject_hint | log_id) >= NUMBER_END
+    if context_bytes > CONTEXT_BYTES_MAX or has_overflow:
         raise ValueError(f"a context of {context_bytes} bytes, or a number beyond its limit, in a {kind.name}")
     if not term and kind in _KINDS_REQUIRING_TERM:
         raise ValueError(f"{kind.name} of no term")
@@ -186,15 +194,16 @@ def _decode_entries(
     if count > ENTRIES_PER_MESSAGE_MAX or data_at > len(data):
         raise ValueError(f"{count} entries in {len(data)} bytes")
     entries = []
-    before = term_min
+    previous_term = term_min
     for index, (term, kind, length) in enumerate(_ENTRY.iter_unpack(data[at:data_at]), first):
         end = data_at + length
-        if not before <= term <= term_max or kind >= len(_ENTRY_KINDS) or end > len(data):
+        is_term_in_order = previous_term <= term <= term_max
+        if not is_term_in_order or kind >= len(_ENTRY_KINDS) or end > len(data):
             raise ValueError(
-                f"an entry of kind {kind}, {length} bytes and term {term}, between {before} and {term_max}"
+                f"an entry of kind {kind}, {length} bytes and term {term}, between {previous_term} and {term_max}"
             )
         entries.append(LogEntry(index, term, _ENTRY_KINDS[kind], data[data_at:end].tobytes()))
-        before = term
+        previous_term = term
         data_at = end
     return tuple(entries), data_at
 
