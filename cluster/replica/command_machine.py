@@ -104,6 +104,7 @@ class StructStateMachine(CommandStateMachine[StructT]):
 
     async def restore(self, chunks: AsyncIterator[bytes]) -> None:
         try:
-            self.state = msgspec.msgpack.decode(b"".join([chunk async for chunk in chunks]), type=type(self.state))
+            data = b"".join([chunk async for chunk in chunks])
+            self.state = msgspec.msgpack.decode(data, type=type(self.state))
         except DECODE_ERRORS as error:
             raise ValueError(f"not a state: {error}") from error

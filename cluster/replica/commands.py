@@ -102,9 +102,8 @@ class StateCodec(Generic[StateT]):
         """Registers the commands and queries of `state` defined so far. Their modules must already be imported."""
         self._commands = _message_classes_for_state(Command, state)
         self._queries = _message_classes_for_state(Query, state)
-        self.decode_command: Callable[[bytes | memoryview], Command[StateT, object]] = _union_decoder(
-            self._commands
-        ).decode
+        decoder = _union_decoder(self._commands)
+        self.decode_command: Callable[[bytes | memoryview], Command[StateT, object]] = decoder.decode
         """Decodes a command. Raises DECODE_ERRORS."""
 
     def encode(self, request: Command[StateT, ResultT] | Query[StateT, ResultT]) -> bytes:
@@ -147,7 +146,14 @@ encode = Encoder().encode
 @cache
 def result_decoder(kind: type) -> Decoder[Any]:
     """Returns the decoder for the result type of a command or query class, which is its last type argument."""
-    return Decoder(get_args(vars(kind)["__orig_bases__"][0])[-1])
+    *_, result_type = _type_arguments(kind)
+    return Decoder(result_type)
+
+
+def _type_arguments(kind: type) -> tuple[Any, ...]:
+    """Returns the type arguments of a class's first base: `(Seats, int)` for `class Reserve(Command[Seats, int])`."""
+    generic_base = vars(kind)["__orig_bases__"][0]
+    return get_args(generic_base)
 
 
 @cache
@@ -156,13 +162,18 @@ def _union_decoder(kinds: frozenset[type]) -> Decoder[Any]:
 
 
 def _message_classes_for_state(base: type[object], state: type[object]) -> frozenset[type[object]]:
-    families = [kind for kind in base.__subclasses__() if get_args(vars(kind)["__orig_bases__"][0])[0] is state]
-    return frozenset(leaf for family in families for leaf in _concrete_subclasses(family))
+    """Returns the concrete subclasses of `base`, which is Command or Query, whose state type is `state`."""
+    classes: set[type[object]] = set()
+    for kind in base.__subclasses__():
+        state_type, *_ = _type_arguments(kind)
+        if state_type is state:
+            classes.update(_concrete_subclasses(kind))
+    return frozenset(classes)
 
 
 def _concrete_subclasses(kind: type[object]) -> Iterator[type[object]]:
     # A class with unbound type parameters is only a base class.
     if not vars(kind)["__parameters__"]:
         yield kind
-    for each in kind.__subclasses__():
-        yield from _concrete_subclasses(each)
+    for subclass in kind.__subclasses__():
+        yield from _concrete_subclasses(subclass)

@@ -96,7 +96,7 @@ class EngineDirectory:
         await disk.make_directory(directory)
         await disk.sync_directory(directory.rpartition("/")[0] or ".")
         current = await active_engine_folder(disk, directory) if keep else None
-        folder = (current or _FOLDERS[0]).rpartition("/")[2]
+        folder = _FOLDERS[0] if current is None else current.rpartition("/")[2]
         if current is None:
             await _remove_files(disk, f"{directory}/{folder}")
             await replace_file(disk, f"{directory}/CURRENT", folder.encode())
@@ -161,7 +161,7 @@ async def _remove_files(disk: Disk, folder: str, depth: int = 0, *, sync: bool =
     for name in await disk.list(folder):
         path = f"{folder}/{name}"
         try:
-            await disk.list(path)
+            await disk.list(path)  # It succeeds only for a directory.
         except (NotADirectoryError, FileNotFoundError):
             await disk.remove(path)
         else:

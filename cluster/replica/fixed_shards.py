@@ -53,9 +53,8 @@ class FixedShards(ShardSet[RecordStateT], LocalReplicatedState[RecordStateT]):
         path = self._paths[group]
         voters = self._members()
         make_machine = self._make_machine
-        self._add(
-            await self._store.open(group, path, self._kind, voters=voters, origin=origin, make_machine=make_machine)
-        )
+        shard = await self._store.open(group, path, self._kind, voters=voters, origin=origin, make_machine=make_machine)
+        self._add(shard)
 
     async def open_moved_replica(self, group: int) -> None:
         await self._open_group(group, MOVED_HERE)
@@ -74,12 +73,13 @@ class FixedShards(ShardSet[RecordStateT], LocalReplicatedState[RecordStateT]):
         return self.serving(self.group_ids[number])
 
     async def propose(self, command: Command[RecordStateT, ResultT]) -> ResultT:
-        group = self.group_ids[command.shard(len(self.group_ids))]
+        number = command.shard(len(self.group_ids))
+        group = self.group_ids[number]
         try:
             while (shard := self.serving(group)) is None:
-                if (
-                    reply := await self._call_remote(ShardCall(group, "propose", self._codec.encode(command)))
-                ) is not None:
+                call = ShardCall(group, "propose", self._codec.encode(command))
+                reply = await self._call_remote(call)
+                if reply is not None:
                     return cast("ResultT", reply.value(result_decoder(type(command)), self.refused))
             return await shard.propose(command)
         except ReplicaError as error:
@@ -89,9 +89,8 @@ class FixedShards(ShardSet[RecordStateT], LocalReplicatedState[RecordStateT]):
         count = len(self.group_ids)
         if (number := query.shard(count)) is not None:
             return await self.query_number(number, query, fresh=fresh)
-        return query.merge(
-            await asyncio.gather(*(self.query_number(each, query, fresh=fresh) for each in range(count)))
-        )
+        answers = await asyncio.gather(*(self.query_number(number, query, fresh=fresh) for number in range(count)))
+        return query.merge(answers)
 
     async def query_number(self, number: int, query: Query[RecordStateT, ResultT], *, fresh: bool = True) -> ResultT:
         """Runs a query in the shard with this number, on any member."""
@@ -100,7 +99,8 @@ class FixedShards(ShardSet[RecordStateT], LocalReplicatedState[RecordStateT]):
             while True:
                 if (shard := self.serving(group)) is None:
                     call = ShardCall(group, "query", self._codec.encode(query), fresh=fresh)
-                    if (reply := await self._call_remote(call)) is not None:
+                    reply = await self._call_remote(call)
+                    if reply is not None:
                         return cast("ResultT", reply.value(result_decoder(type(query)), self.refused))
                     continue
                 try:

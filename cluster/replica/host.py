@@ -95,8 +95,8 @@ class ReplicaHost:
         if voters and member_id not in voters:
             raise ValueError(f"member {member_id} is not among the voters {sorted(voters)}")
         options = options or HostOptions()
-        has_others = not voters or JoinQuorum.for_voters(len(voters)).spares > 0
-        may_rebuild = has_others and options.safeguards.recover_before_voting
+        tolerates_loss = not voters or JoinQuorum.for_voters(len(voters)).spares > 0
+        may_rebuild = tolerates_loss and options.safeguards.recover_before_voting
         raft = await RaftHost.open(
             runtime,
             directory,
@@ -135,8 +135,13 @@ class ReplicaHost:
                 await self.raft.begin_incarnation()
         leadership_log = LeadershipLogger(group_id, self._names, asyncio.get_running_loop().time())
         replica = Replica(state_machine, self.raft, leadership_log, durable)
-        voters = () if origin is not None else self._voters and (voters or self._voters)
-        replica.bind(await self.raft.add_group(group_id, replica, voters=voters, origin=origin))
+        is_joining = not self._voters
+        if origin is not None or is_joining:
+            initial_voters: Sequence[int] = ()
+        else:
+            initial_voters = voters or self._voters
+        group = await self.raft.add_group(group_id, replica, voters=initial_voters, origin=origin)
+        replica.bind(group)
         self.replicas[group_id] = replica
         for callback in self.on_replica_opened:
             callback(replica)
@@ -155,7 +160,8 @@ class ReplicaHost:
         Raises ValueError for the first group, which holds the member table, and for a range shard, whose keys would
         have no owner. Raises HostStopped, SyncFailed, OSError.
         """
-        if self.first_group in (0, group_id) or group_id in self.child_groups:
+        may_be_first = not self.first_group or self.first_group == group_id
+        if may_be_first or group_id in self.child_groups:
             raise ValueError(f"Raft group {group_id} cannot be removed: it is the first group or a range shard")
         await self.delete_replica(group_id, state_directory)
 

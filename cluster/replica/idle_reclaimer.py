@@ -93,10 +93,13 @@ class IdleSpaceReclaimer:
         growth_bytes = raft.wal.bytes_total - self._released_log_bytes
         if growth_bytes < LOG_BYTES_MIN:
             return
-        snapshot_bytes = sum([await raft.snapshots.file_bytes(group) for group in list(raft.groups.values())])
-        if not is_worth_rewriting(growth_bytes, snapshot_bytes + growth_bytes):
+        snapshot_bytes = 0
+        for group in list(raft.groups.values()):
+            snapshot_bytes += await raft.snapshots.file_bytes(group)
+        total_bytes = snapshot_bytes + growth_bytes
+        if not is_worth_rewriting(growth_bytes, total_bytes) or not self._has_space_for(total_bytes):
             return
-        if self._has_space_for(snapshot_bytes + growth_bytes) and await raft.release_log():
+        if await raft.release_log():
             self._released_log_bytes = raft.wal.bytes_total
 
     async def _reclaim_state(self, replica: Replica[object], *, has_new_entries: bool) -> None:
@@ -149,7 +152,8 @@ class IdleSpaceReclaimer:
                 self._host.raft.snapshots.take_snapshot(group)
         else:
             observation.measured_index = applied_index
-            observation.next_measurement_s = loop.time() + MEASUREMENT_PAUSE_FACTOR * (loop.time() - began_s)
+            duration_s = loop.time() - began_s
+            observation.next_measurement_s = loop.time() + MEASUREMENT_PAUSE_FACTOR * duration_s
 
 
 async def _is_snapshot_outdated(replica: Replica[object], file_bytes: int) -> bool:

@@ -69,7 +69,7 @@ class StateMachine(Protocol[ResultT_co]):
     ) -> Sequence[ResultT_co | DeferredCommandResult[ResultT_co]]:
         """Applies (log index, command) pairs in order, and returns one result for each.
 
-        It may stop at a long-running command. The last result is then an DeferredCommandResult, and the rest are passed
+        It may stop at a long-running command. The last result is then a DeferredCommandResult, and the rest are passed
         again once that has finished.
 
         Only the results of the indexes in `asked` have a local caller. The others are ignored and need not be built,

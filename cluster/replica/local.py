@@ -53,36 +53,44 @@ class LocalReplica(Generic[ResultT]):
         self._leadership = Leadership(term=1, leader=member_id, is_self=True)
         self._callbacks: list[Callable[[Leadership], None]] = []
         self._failures: deque[tuple[ReplicaError, bool]] = deque()
+        """The errors of the next proposals, each with whether its command is applied first."""
         self._running = asyncio.Event()
+        """Set while calls need not wait: there is a leader and requests are not blocked, or the replica is stopped."""
         self._running.set()
-        self._held = False
+        self._is_blocked = False
         self._stopped = False
 
     async def propose(self, command: bytes, *, timeout_s: float) -> ResultT:
         """Applies the command immediately. Raises the error from `fail_next`, NoLeader, or ReplicaStopped."""
-        if not (self._running.is_set() or await wait_for_event(self._running, timeout_s)):
-            error_type = ProposalTimeout if self._held else NoLeader
-            raise error_type(f"not served within {timeout_s} s")
+        if not self._running.is_set():
+            has_resumed = await wait_for_event(self._running, timeout_s)
+            if not has_resumed:
+                error_type = ProposalTimeout if self._is_blocked else NoLeader
+                raise error_type(f"not served within {timeout_s} s")
         self._raise_if_stopped()
-        failure = self._failures.popleft() if self._failures else None
-        if failure is not None and not failure[1]:
-            raise failure[0]
+        error = None
+        if self._failures:
+            error, is_applied = self._failures.popleft()
+            if not is_applied:
+                raise error
         async with self._applying:
             self._applied += 1
             self.log.append((self._applied, command))
             (result,) = self._machine.apply([(self._applied, command)], (self._applied,))
             if isinstance(result, DeferredCommandResult):
                 result = await result.finish()
-        if failure is not None:
-            raise failure[0]
+        if error is not None:
+            raise error
         # Yield before returning the result, as real consensus does.
         await asyncio.sleep(0)
         return result
 
     async def read_barrier(self, *, timeout_s: float, applied: bool = True) -> None:
         """Returns immediately. Raises ReadTimeout while there is no leader, or ReplicaStopped."""
-        if not (self._running.is_set() or await wait_for_event(self._running, timeout_s)):
-            raise ReadTimeout(f"not served within {timeout_s} s")
+        if not self._running.is_set():
+            has_resumed = await wait_for_event(self._running, timeout_s)
+            if not has_resumed:
+                raise ReadTimeout(f"not served within {timeout_s} s")
         self._raise_if_stopped()
         await asyncio.sleep(0)
         self.read_barriers += 1
@@ -125,12 +133,12 @@ class LocalReplica(Generic[ResultT]):
 
     def block_requests(self) -> None:
         """Blocks proposals and barriers, as a partition would, until `unblock_requests`."""
-        self._held = True
+        self._is_blocked = True
         self._update_request_blocking()
 
     def unblock_requests(self) -> None:
         """Resumes blocked calls in arrival order."""
-        self._held = False
+        self._is_blocked = False
         self._update_request_blocking()
 
     def stop(self) -> None:
@@ -139,7 +147,8 @@ class LocalReplica(Generic[ResultT]):
         self._update_request_blocking()
 
     def _update_request_blocking(self) -> None:
-        if self._stopped or (not self._held and self._leadership.leader != 0):
+        can_serve = not self._is_blocked and self._leadership.leader != 0
+        if can_serve or self._stopped:
             self._running.set()
         else:
             self._running.clear()

@@ -68,8 +68,12 @@ class MemberTable(Struct, omit_defaults=True):
 
     def shards_to_move(self, member: int) -> list[int]:
         """Returns the shards that must move off a member before it can be removed."""
-        shards = self.shards.items()
-        return [group for group, each in shards if member in each.holders and len(each.voters) < len(self.present)]
+        groups = []
+        for group, placement in self.shards.items():
+            has_free_member = len(placement.voters) < len(self.present)
+            if member in placement.holders and has_free_member:
+                groups.append(group)
+        return groups
 
     def encode(self) -> bytes:
         """Encodes the table. The result is empty before the first change, because earlier releases have no table."""
@@ -84,7 +88,8 @@ class MemberTable(Struct, omit_defaults=True):
         if not data.startswith(_MAGIC):
             return MemberTable(), data
         try:
-            end = _HEAD.size + _HEAD.unpack_from(data)[1]
+            _, size = _HEAD.unpack_from(data)
+            end = _HEAD.size + size
             return _decode(data[_HEAD.size : end]), data[end:]
         except (struct.error, *DECODE_ERRORS) as error:
             raise ValueError(f"not a table of members: {error}") from error
@@ -108,14 +113,17 @@ class AddMember(Command[MemberTable, int], tag="AddMember"):
     """A random ID, used if the member is new."""
 
     def apply(self, state: MemberTable) -> int:
-        member = next((each for each, entry in state.present.items() if entry.name == self.name), self.id)
-        if any(entry.address == self.address for each, entry in state.present.items() if each != member):
+        ids_with_name = (member_id for member_id, entry in state.present.items() if entry.name == self.name)
+        member = next(ids_with_name, self.id)
+        other_addresses = [entry.address for member_id, entry in state.present.items() if member_id != member]
+        if self.address in other_addresses:
             raise CommandRefused("AddressTaken", f"another member has the address {self.address}")
         if not state.present:
             raise CommandRefused("NotFounded", "the initial members have not been recorded")
         if member in state.removed:
             raise CommandRefused("MemberRemoved", f"member {member:x} was removed and cannot rejoin")
-        if state.present.get(member) != (entry := MemberEntry(self.name, self.address)):
+        entry = MemberEntry(self.name, self.address)
+        if state.present.get(member) != entry:
             state.present[member] = entry
             if state.replicas:
                 state.version += 1
@@ -140,11 +148,11 @@ class RemoveMember(Command[MemberTable, None], tag="RemoveMember"):
         state.zones.pop(self.id, None)
         if state.replicas:
             state.version += 1
-        for group, each in state.shards.items():
-            if self.id in each.voters:  # Every member has the shard, so no other can take the replica.
-                voters = tuple(voter for voter in each.voters if voter != self.id)
-                joining = each.joining if each.joining in voters else 0
-                state.shards[group] = replace(each, voters=voters, joining=joining, epoch=each.epoch + 1)
+        for group, placement in state.shards.items():
+            if self.id in placement.voters:  # Every member has the shard, so no other can take the replica.
+                voters = tuple(voter for voter in placement.voters if voter != self.id)
+                joining = placement.joining if placement.joining in voters else 0
+                state.shards[group] = replace(placement, voters=voters, joining=joining, epoch=placement.epoch + 1)
 
 
 class SetPlacement(Command[MemberTable, None], tag="SetPlacement"):

@@ -31,6 +31,7 @@ class _TracedProposal:
     stage: Span
     """The child span for the proposal's current stage, such as `raft.queue` or `raft.apply`."""
     committed_index: int = 0
+    """The log index of the proposal once it is committed; 0 until then."""
 
     def start_next_stage(self, name: str) -> None:
         self.stage.end()
@@ -73,10 +74,12 @@ class ProposalSpans:
         for _, proposal in self._traced_proposals_in(ready.entries):
             if proposal.stage.name in (QUEUE, FORWARD):
                 proposal.start_next_stage(QUORUM)
-            self._syncs.setdefault(ready.number, []).append(proposal.span.start_child(FSYNC))
+            sync_span = proposal.span.start_child(FSYNC)
+            self._syncs.setdefault(ready.number, []).append(sync_span)
         for index, proposal in self._traced_proposals_in(ready.committed):
             if not proposal.committed_index:
-                proposal.span.attributes["orrery.raft.index"] = proposal.committed_index = index
+                proposal.committed_index = index
+                proposal.span.attributes["orrery.raft.index"] = index
                 proposal.start_next_stage(APPLY)
 
     def on_persisted(self, ready: Ready) -> None:
@@ -93,14 +96,12 @@ class ProposalSpans:
     def _traced_proposals_in(self, entries: Sequence[LogEntry]) -> Iterator[tuple[int, _TracedProposal]]:
         """Yields the log index and the proposal of each entry that contains a traced command."""
         for index, _, kind, data in entries:
-            if kind is EntryKind.COMMAND and len(data) >= ENVELOPE_BYTES:
-                version, origin, incarnation, sequence, _ = ENVELOPE.unpack_from(data)
-                if (
-                    sequence in self._proposals
-                    and (version, origin) == (ENVELOPE_VERSION, self._member_id)
-                    and incarnation >= self._first_incarnation
-                ):
-                    yield index, self._proposals[sequence]
+            if kind is not EntryKind.COMMAND or len(data) < ENVELOPE_BYTES:
+                continue
+            version, origin, incarnation, sequence, _ = ENVELOPE.unpack_from(data)
+            is_local = origin == self._member_id and incarnation >= self._first_incarnation
+            if version == ENVELOPE_VERSION and is_local and sequence in self._proposals:
+                yield index, self._proposals[sequence]
 
     def _detach_if_idle(self) -> None:
         if not self._proposals and not self._syncs:

@@ -21,6 +21,7 @@ in one message, which must fit the RPC size limit.
 """
 REPROPOSE_TICKS = 12
 """Ticks without a result after which a command is proposed again. The interval doubles each time."""
+_REPROPOSE_DOUBLINGS_MAX = 6
 
 
 @dataclass(slots=True, eq=False)
@@ -48,6 +49,7 @@ class ProposalQueue(Generic[ResultT]):
         self._sequence = 0
         self._bytes = 0
         self._taken: list[int] = []
+        """The sequence numbers of the commands that the last `take` returned."""
         self._ticks = 0
 
     def add(self, command: bytes, timeout_s: float) -> "tuple[int, asyncio.Future[ResultT]]":
@@ -55,7 +57,8 @@ class ProposalQueue(Generic[ResultT]):
         if len(self.pending) >= PENDING_COUNT_MAX or self._bytes + len(command) > PENDING_BYTES_MAX:
             raise Overloaded(f"{len(self.pending)} commands, {self._bytes} bytes, are not applied yet")
         loop = asyncio.get_running_loop()
-        self._sequence = sequence = self._sequence + 1
+        self._sequence += 1
+        sequence = self._sequence
         future: asyncio.Future[ResultT] = loop.create_future()
         timer = loop.call_later(timeout_s, self._on_timeout, sequence, timeout_s)
         self.pending[sequence] = PendingProposal(command, future, timer)
@@ -65,7 +68,8 @@ class ProposalQueue(Generic[ResultT]):
 
     def wrap_untracked(self, command: bytes, origin: int, incarnation: int) -> bytes:
         """Adds a deduplication header to a command that has no caller and is never proposed again."""
-        self._sequence = sequence = self._sequence + 1
+        self._sequence += 1
+        sequence = self._sequence
         lowest = next(iter(self.pending), sequence)
         return ENVELOPE.pack(ENVELOPE_VERSION, origin, incarnation, sequence, lowest) + command
 
@@ -83,15 +87,17 @@ class ProposalQueue(Generic[ResultT]):
         size = 0
         for position, sequence in enumerate(waiting):
             pending = pending_map.get(sequence)
-            if pending is not None:
-                size += len(pending.command)
-                if size > PROPOSE_BYTES_MAX and taken:
-                    self.waiting = waiting[position:]
-                    break
-                envelopes.append(pack(ENVELOPE_VERSION, origin, incarnation, sequence, lowest) + pending.command)
-                pending.due_tick = now + (REPROPOSE_TICKS << min(pending.attempts, 6))
-                pending.attempts += 1
-                taken.append(sequence)
+            if pending is None:
+                continue
+            size += len(pending.command)
+            if size > PROPOSE_BYTES_MAX and taken:
+                self.waiting = waiting[position:]
+                break
+            envelopes.append(pack(ENVELOPE_VERSION, origin, incarnation, sequence, lowest) + pending.command)
+            doublings = min(pending.attempts, _REPROPOSE_DOUBLINGS_MAX)
+            pending.due_tick = now + (REPROPOSE_TICKS << doublings)
+            pending.attempts += 1
+            taken.append(sequence)
         self._taken = taken
         return envelopes
 
@@ -143,7 +149,9 @@ class ProposalQueue(Generic[ResultT]):
         return pending
 
     def _retry(self, sequences: list[int]) -> None:
-        self.reproposals += sum(self.pending[each].attempts > 0 for each in sequences if each in self.pending)
+        for sequence in sequences:
+            if sequence in self.pending and self.pending[sequence].attempts > 0:
+                self.reproposals += 1
         self.waiting = sequences
 
     def _on_timeout(self, sequence: int, timeout_s: float) -> None:
@@ -151,7 +159,7 @@ class ProposalQueue(Generic[ResultT]):
         if pending is None:
             return
         if self._is_being_applied(sequence):
-            # The outcome is not unknown, so extend the timeout.
+            # The command is committed and its result will follow, so extend the timeout.
             pending.timer = asyncio.get_running_loop().call_later(timeout_s, self._on_timeout, sequence, timeout_s)
         elif pending.attempts:
             self.fail(sequence, ProposalTimeout(f"the outcome was not known within {timeout_s} s"))

@@ -35,7 +35,8 @@ def encode_routed(low: bytes, high: bytes, command: bytes) -> bytes:
     """Returns the log entry of a command with routing keys from `low` to `high` inclusive. Raises ValueError."""
     if max(len(low), len(high)) > ROUTING_KEY_BYTES_MAX:
         raise ValueError(f"a routing key is longer than {ROUTING_KEY_BYTES_MAX} bytes")
-    high = b"" if high == low else high
+    if high == low:
+        high = b""  # A single key is stored once.
     return b"".join((_HEADER.pack(ROUTED, len(low), len(high)), low, high, command))
 
 
@@ -78,20 +79,22 @@ class RangeMachine(RecordStateMachine[RangeStateT]):
 
     def apply_command(self, index: int, data: bytes) -> object:
         kind = data[0] if data else 0
-        if index <= self.state.index or kind not in (ROUTED, SPLIT):
+        is_replayed = index <= self.state.index
+        if is_replayed or kind not in (ROUTED, SPLIT):
             return super().apply_command(index, data)
         if kind == SPLIT:
             return self._begin_split(index, data)
         if len(data) < _HEADER.size:
             return UnknownCommand("the routing header is truncated")
         _, low_bytes, high_bytes = _HEADER.unpack_from(data)
-        middle = _HEADER.size + low_bytes
-        low = data[_HEADER.size : middle]
-        end = middle + high_bytes
-        if not self.owns(low, data[middle:end] or low):
+        low_end = _HEADER.size + low_bytes
+        high_end = low_end + high_bytes
+        low = data[_HEADER.size : low_end]
+        high = data[low_end:high_end] or low
+        if not self.owns(low, high):
             return WrongShard("the shard has split")
         self.state.request_keys.clear()
-        result = super().apply_command(index, data[end:])
+        result = super().apply_command(index, data[high_end:])
         self.load.record_all(self.state.request_keys or (low,))
         return result
 

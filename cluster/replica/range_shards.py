@@ -62,6 +62,8 @@ CAMPAIGN_INTERVAL_S = 0.03
 CAMPAIGNS_MAX = 30
 FIRST_ELECTION_S_MAX = 5.0
 """The time for which a member stays ready while a shard that it has split off has no leader."""
+_CHILD_INITIAL_TERM = 1
+"""The term at which the log of a split's child starts, before its first election."""
 
 CHECKPOINT_OPENED = register("split.checkpoint_opened")
 CHILD_FLUSHED = register("split.child_flushed")
@@ -118,7 +120,8 @@ class RangeShards(ShardSet[RangeStateT]):
         lows = [b"", *boundaries]
         if any(low >= high for low, high in pairwise(lows)):
             raise ValueError("the shard boundaries must be non-empty and in ascending order")
-        for group, (low, high) in enumerate(zip(lows, [*boundaries, None], strict=True), first_group):
+        highs = [*boundaries, None]
+        for group, (low, high) in enumerate(zip(lows, highs, strict=True), first_group):
             self._group_by_low_key[low] = group
             self._initial[group] = ShardDescriptor(group, low, high)
             if not self._is_moved_away(group):
@@ -126,7 +129,9 @@ class RangeShards(ShardSet[RangeStateT]):
         await self._open_missing_children()
         if self._routing is not None:
             for group in self._store.host.raft.recovered_groups:  # The parents of these shards are on other members.
-                if group not in self.by_group and await self._store.runtime.disk.exists(self._path(group)):
+                if group in self.by_group:
+                    continue
+                if await self._store.runtime.disk.exists(self._path(group)):
                     await self._open_group(group, MOVED_HERE)
             self._routing.view.observers.append(self._update_shards)
             self._update_shards()
@@ -134,9 +139,8 @@ class RangeShards(ShardSet[RangeStateT]):
     async def _open_group(self, group: int, origin: GroupOrigin | None) -> None:
         """Opens a shard from its log, or as an empty replica if it has none."""
         make_machine = partial(self._make_machine, initial=self._initial.get(group))
-        self._add(
-            await self._store.open(group, self._path(group), self._kind, origin=origin, make_machine=make_machine)
-        )
+        shard = await self._store.open(group, self._path(group), self._kind, origin=origin, make_machine=make_machine)
+        self._add(shard)
 
     async def run(self) -> None:
         """Balances the leaders, opens the children that snapshots name, and splits shards, until it is cancelled."""
@@ -147,14 +151,17 @@ class RangeShards(ShardSet[RangeStateT]):
                 changed = self._changed
                 if self._find_missing_child() is not None:
                     # As a task of the host, it is cancelled when the host stops, and its failure stops the host.
-                    await asyncio.wait([self._store.host.raft.spawn(self._open_missing_children(), "open-children")])
+                    opening = self._store.host.raft.spawn(self._open_missing_children(), "open-children")
+                    await asyncio.wait([opening])
                 await changed.wait()
 
     # Requests
 
     def group_for(self, key: bytes) -> int:
         """Returns the ID of the group that owns a routing key according to the local range map, which may be stale."""
-        return self._group_by_low_key[self._low_keys[bisect_right(self._low_keys, key) - 1]]
+        position = bisect_right(self._low_keys, key) - 1
+        low_key = self._low_keys[position]
+        return self._group_by_low_key[low_key]
 
     async def propose(self, keys: bytes | Collection[bytes], command: Command[RangeStateT, ResultT]) -> ResultT:
         """Applies a command at most once in the shard that owns the routing keys, and returns its result.
@@ -171,14 +178,19 @@ class RangeShards(ShardSet[RangeStateT]):
         if len(data) > COMMAND_BYTES_MAX:
             raise CommandTooLarge(f"the command has {len(data)} bytes; the limit is {COMMAND_BYTES_MAX}")
         for _ in range(REDIRECTS_MAX):
-            shard = self.serving(self.group_for(low)) or await self._wait_for_shard(low)
+            shard = self.serving(self.group_for(low))
+            if shard is None:
+                shard = await self._wait_for_shard(low)
             if low != high and self.group_for(high) != self.group_for(low):
                 raise SpansShards("the routing keys belong to different shards")
             if shard is None:
-                if (reply := await self._call_owner(ShardCall(self.group_for(low), "propose", data))) is not None:
+                call = ShardCall(self.group_for(low), "propose", data)
+                reply = await self._call_owner(call)
+                if reply is not None:
                     return cast("ResultT", reply.value(result_decoder(type(command)), CommandRefused))
                 continue
-            if not shard.state.descriptor.group:
+            awaits_first_snapshot = not shard.state.descriptor.group
+            if awaits_first_snapshot:
                 # The result of a command that arrives as part of the first snapshot would be unknown.
                 await shard.replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
                 continue
@@ -194,16 +206,20 @@ class RangeShards(ShardSet[RangeStateT]):
         A scan reads up to `state.descriptor.high`, and continues with another query for that key.
         """
         for _ in range(REDIRECTS_MAX):
-            shard = self.serving(self.group_for(key)) or await self._wait_for_shard(key)
+            shard = self.serving(self.group_for(key))
+            if shard is None:
+                shard = await self._wait_for_shard(key)
             if shard is None:
                 if query.is_local:
                     raise NoLeader("the shard has moved to other nodes during the request")
                 call = ShardCall(self.group_for(key), "query", self._codec.encode(query), key, fresh)
-                if (reply := await self._call_owner(call)) is not None:
+                reply = await self._call_owner(call)
+                if reply is not None:
                     return cast("ResultT", reply.value(result_decoder(type(query)), CommandRefused))
                 continue
             try:
-                if (result := await self._query_replica(shard, key, query, fresh=fresh)) is not _NOT_OWNED:
+                result = await self._query_replica(shard, key, query, fresh=fresh)
+                if result is not _NOT_OWNED:
                     return cast("ResultT", result)
             except ReplicaStopped:
                 if not self._is_moved_away(shard.group):
@@ -217,7 +233,8 @@ class RangeShards(ShardSet[RangeStateT]):
     ) -> object:
         """Returns the result of a query, or `_NOT_OWNED`."""
         machine = range_machine(shard.machine)
-        if fresh or not machine.state.descriptor.group or shard.replica.recovery_status:
+        awaits_first_snapshot = not machine.state.descriptor.group
+        if fresh or awaits_first_snapshot or shard.replica.recovery_status:
             await shard.replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
         if not machine.owns(key, key):
             return _NOT_OWNED
@@ -252,8 +269,10 @@ class RangeShards(ShardSet[RangeStateT]):
         else:
             query = self._codec.decode_query(call.data)
             reply = await reply_with(self._query_replica(shard, call.key, query, fresh=call.fresh), leader)
-        if reply.error is not None and reply.error[0] == WrongShard.__name__:
-            return ShardReply(splits=shard.state.descriptor.splits, leader=leader)
+        if reply.error is not None:
+            error_name, _ = reply.error
+            if error_name == WrongShard.__name__:
+                return ShardReply(splits=shard.state.descriptor.splits, leader=leader)
         return reply
 
     def local_state(self, key: bytes) -> RangeStateT | None:
@@ -269,10 +288,12 @@ class RangeShards(ShardSet[RangeStateT]):
 
     async def _wait_for_shard(self, key: bytes) -> Shard[RangeStateT] | None:
         """Returns the local replica that owns a key once it is open, or None if other members must serve the key."""
-        while (shard := self.serving(self.group_for(key))) is None and not self.is_sparse:
+        while True:
+            shard = self.serving(self.group_for(key))
+            if shard is not None or self.is_sparse:
+                return shard
             if not await wait_for_event(self._changed, QUERY_TIMEOUT_S):
                 raise NoLeader(f"Raft group {self.group_for(key)} is not open on this member yet")
-        return shard
 
     def statistics(self, shard: Shard[RangeStateT]) -> ShardStatistics:
         """Returns a shard's statistics. It takes up to a few milliseconds."""
@@ -284,7 +305,8 @@ class RangeShards(ShardSet[RangeStateT]):
         while (shard := self.serving(group)) is None:
             if not self.is_sparse:
                 raise NoLeader(f"Raft group {group} is not open on this member yet")
-            if (reply := await self._call_remote(ShardCall(group, "statistics"))) is not None:
+            reply = await self._call_remote(ShardCall(group, "statistics"))
+            if reply is not None:
                 return cast("ShardStatistics", reply.value(_STATISTICS, CommandRefused))
         return self.statistics(shard)
 
@@ -304,11 +326,13 @@ class RangeShards(ShardSet[RangeStateT]):
 
     def holders(self, group: int) -> Sequence[int]:
         split = self._splits.get(group)
-        return list(split.log_ids) if split and self.placement(group) is None else super().holders(group)
+        if split is not None and self.placement(group) is None:  # The table does not have the new shard yet.
+            return list(split.log_ids)
+        return super().holders(group)
 
     async def open_moved_replica(self, group: int) -> None:
         low = self.low_key_by_group[group]
-        own = self._store.host.raft.member_id
+        member_id = self._store.host.raft.member_id
         origin = MOVED_HERE
         was_removed = self._is_moved_away(group)
         for shard in self.shards:
@@ -317,7 +341,7 @@ class RangeShards(ShardSet[RangeStateT]):
             if not shard.state.descriptor.contains(low) or replica.recovery_status or replica.group.is_restoring:
                 continue
             # This is an ancestor that has not reached the split yet.
-            is_following = replica.leadership.leader and (placement is None or own in placement.voters)
+            is_following = replica.leadership.leader and (placement is None or member_id in placement.voters)
             if is_following or replica.status.applied_index < replica.status.commit_index:
                 return  # Applying the split is faster than receiving a snapshot.
             if not was_removed:
@@ -336,13 +360,14 @@ class RangeShards(ShardSet[RangeStateT]):
         vote until its move is complete. Returns without deleting if a child cannot be opened yet; the caller retries.
         """
         shard = self.by_group[group]
-        own = self._store.host.raft.member_id
+        member_id = self._store.host.raft.member_id
         if shard.replica.group.is_restoring:
             return
         for child, low in list(self.low_key_by_group.items()):
             placement = self.placement(child)
             is_missed = child not in self.by_group and shard.state.descriptor.contains(low)
-            if is_missed and placement and own in placement.holders and not self._is_moved_away(child):
+            is_assigned_here = placement is not None and member_id in placement.holders
+            if is_missed and is_assigned_here and not self._is_moved_away(child):
                 await self.open_moved_replica(child)
                 if child not in self.by_group:
                     _log.debug("a deletion waits for a child of the shard", extra={"group": group, "child": child})
@@ -368,20 +393,20 @@ class RangeShards(ShardSet[RangeStateT]):
         if key == shard.state.descriptor.low:
             return "the key is already the lowest key of its shard"
         core = shard.replica.group.core
-        own = shard.replica.member_id
+        member_id = shard.replica.member_id
         if not shard.replica.leadership.is_self or core.role is not Role.LEADER:
             return "this member does not lead the shard"
         if core.has_pending_configuration:
             return "a membership change is pending"
         log_ids = {member: progress.log_id for member, progress in core.progress.items() if progress.counts}
-        log_ids[own] = core.recovery_state.log_id
+        log_ids[member_id] = core.recovery_state.log_id
         # A voter without a known log ID could not vote in the child, which would then tolerate one failure fewer.
         if core.configuration != Configuration(frozenset(log_ids)) or not all(log_ids.values()):
             return "a member is joining, is recovering, or has not responded in this term"
         child = self._store.runtime.random.integer(CHILD_GROUPS.start, CHILD_GROUPS.stop)
         try:
             # A proposal that is repeated could follow a membership change, and give the child obsolete voters.
-            shard.replica.append_command(encode_split(Split(key, child, log_ids, own)))
+            shard.replica.append_command(encode_split(Split(key, child, log_ids, member_id)))
         except ProposalDropped as error:
             return f"the leader dropped the proposal: {error}"
         return ""
@@ -402,7 +427,8 @@ class RangeShards(ShardSet[RangeStateT]):
                 continue
             for shard in self.shards:
                 if shard.replica.leadership.is_self:
-                    if (key := self._choose_split_key(shard)) is not None and self.try_split(key):
+                    key = self._choose_split_key(shard)
+                    if key is not None and self.try_split(key):
                         break
                     await asyncio.sleep(0)
 
@@ -436,16 +462,18 @@ class RangeShards(ShardSet[RangeStateT]):
                 return
             disk = await self._store.open_checkpoint(parent, self._path(split.child), self._kind)
             failpoint(CHECKPOINT_OPENED)
-            machine = disk.machine = self._make_machine(disk.machine)
+            machine = self._make_machine(disk.machine)
+            disk.machine = machine
             machine.state.descriptor = parent.state.descriptor
             machine.state.apply_split(split, is_child=True)
             machine.reload_state()
             await disk.reset_replica_metadata(split.index)
             failpoint(CHILD_FLUSHED)
-            meta = SnapshotMeta(split.index, 1, Configuration(frozenset(split.log_ids)))
+            meta = SnapshotMeta(split.index, _CHILD_INITIAL_TERM, Configuration(frozenset(split.log_ids)))
             origin = GroupOrigin(meta, self._is_first_log(parent, split))
             self._created_s[split.child] = self._store.runtime.clock.monotonic_s()
-            child = Shard(split.child, await host.open_replica(split.child, machine, disk, origin=origin), disk)
+            replica = await host.open_replica(split.child, machine, disk, origin=origin)
+            child = Shard(split.child, replica, disk)
             failpoint(CHILD_OPENED)
             self._add(child)
         _log.info("split a shard", extra={"group": parent_group, "child": split.child, "key": split.key.hex()})
@@ -468,14 +496,18 @@ class RangeShards(ShardSet[RangeStateT]):
     async def _campaign(child: Shard[RangeStateT]) -> None:
         """Elects the child's first leader without an election timeout. Members that are still splitting ignore it."""
         for _ in range(CAMPAIGNS_MAX):
-            if child.replica.status.term > 1:
+            if child.replica.status.term > _CHILD_INITIAL_TERM:
                 return
             child.replica.campaign()
             await asyncio.sleep(CAMPAIGN_INTERVAL_S)
 
     def _find_missing_child(self) -> tuple[Shard[RangeStateT], Split] | None:
-        splits = ((shard, split) for shard in self.shards for split in shard.state.descriptor.splits)
-        return next(((shard, split) for shard, split in splits if self._lacks_child(split)), None)
+        """Returns a parent and a split whose child this member should open, or None if there is none."""
+        for shard in self.shards:
+            for split in shard.state.descriptor.splits:
+                if self._lacks_child(split):
+                    return shard, split
+        return None
 
     def _lacks_child(self, split: Split) -> bool:
         if split.child in self.by_group or self._is_moved_away(split.child):
@@ -502,9 +534,11 @@ class RangeShards(ShardSet[RangeStateT]):
     def _add(self, shard: Shard[RangeStateT]) -> None:
         if shard.group in CHILD_GROUPS:
             self._store.host.split_groups.add(shard.group)
-        self._store.host.child_groups[shard.group] = lambda index: [
-            split.child for split in shard.state.descriptor.splits if split.index <= index
-        ]
+
+        def children_up_to(index: int) -> list[int]:
+            return [split.child for split in shard.state.descriptor.splits if split.index <= index]
+
+        self._store.host.child_groups[shard.group] = children_up_to
         super()._add(shard)
 
     def _update_shards(self) -> None:
@@ -516,7 +550,9 @@ class RangeShards(ShardSet[RangeStateT]):
                 groups[shard.state.descriptor.low] = shard.group
         groups.update((split.key, split.child) for split in self._splits.values())
         placements = self._routing.view.table.shards if self._routing is not None else {}
-        groups.update((each.low, group) for group, each in placements.items() if each.state == self._directory)
+        for group, placement in placements.items():
+            if placement.state == self._directory:
+                groups[placement.low] = group
         self._low_keys = sorted(groups)
         self.low_key_by_group = {groups[low]: low for low in self._low_keys}
         self.shards = sorted(self.by_group.values(), key=lambda shard: self.low_key_by_group.get(shard.group, b""))

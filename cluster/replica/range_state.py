@@ -46,6 +46,7 @@ class ShardDescriptor(Struct, frozen=True):
     """The range and the lineage of a shard."""
 
     group: int
+    """The shard's Raft group, or 0 while the replica waits for its first snapshot."""
     low: bytes
     high: bytes | None
     """The exclusive upper bound of the routing keys, or None if there is none."""
@@ -104,7 +105,8 @@ class RangeState(RecordState):
     def record_range(self, prefix: bytes) -> tuple[bytes, bytes]:
         """Returns the bounds of the keys that this shard owns under one of `partitioned_prefixes`."""
         high = self.descriptor.high
-        return prefix + self.descriptor.low, _prefix_end(prefix) if high is None else prefix + high
+        end = _prefix_end(prefix) if high is None else prefix + high
+        return prefix + self.descriptor.low, end
 
     def apply_split(self, split: Split, *, is_child: bool) -> None:
         """Reduces this state to one half of a split, and writes the result to the engine."""

@@ -31,7 +31,7 @@ class _ReadIndexRound:
     waiters: list[Waiter]
     due_tick: int
     """The tick at which the ReadIndex request is next retried."""
-    asked: int = 1
+    attempts: int = 1
     """The number of times that the ReadIndex request has been sent."""
 
 
@@ -40,14 +40,18 @@ class ReadIndexRounds:
 
     def __init__(self, incarnation: int) -> None:
         self._prefix = incarnation.to_bytes(8, "big")
-        self._number = 0
+        self._round_number = 0
         self._ticks = 0
-        self._next: list[Waiter] = []
+        self._queued: list[Waiter] = []
+        """The readers that wait for the next round to start."""
         self._in_flight: dict[bytes, _ReadIndexRound] = {}
+        """The rounds that the leader has not confirmed yet, by request context."""
         self._retry_due: dict[bytes, None] = {}
+        """The contexts of the rounds to send again, as an ordered set."""
         self._confirm_only: dict[Waiter, None] = {}
         """The readers that wait only for confirmed leadership, not for the read index to be applied."""
         self._confirmed: deque[tuple[int, list[Waiter]]] = deque()
+        """The read index and the waiters of each confirmed round whose index is not applied yet."""
         self.rounds = 0
         """The number of ReadIndex rounds started so far, including retries."""
 
@@ -60,7 +64,7 @@ class ReadIndexRounds:
         waiter: Waiter = loop.create_future()
         timer = loop.call_later(timeout_s, _time_out_waiter, waiter, timeout_s)
         waiter.add_done_callback(lambda _: timer.cancel())
-        self._next.append(waiter)
+        self._queued.append(waiter)
         if not applied:
             self._confirm_only[waiter] = None
             waiter.add_done_callback(self._confirm_only.pop)
@@ -68,37 +72,38 @@ class ReadIndexRounds:
 
     @property
     def queued_count(self) -> int:
-        return len(self._next)
+        return len(self._queued)
 
     @property
     def has_due_round(self) -> bool:
-        return bool(self._next or self._retry_due)
+        return bool(self._queued or self._retry_due)
 
     def take_due_request_ids(self) -> list[bytes]:
         """Returns the context IDs of the ReadIndex requests to send now: due retries and the next round."""
         contexts = []
         for context in self._retry_due:
-            asked = self._in_flight.get(context)
-            if asked is None:
+            request = self._in_flight.get(context)
+            if request is None:
                 continue
-            asked.waiters = _pending_waiters(asked.waiters)
-            if not asked.waiters:
+            request.waiters = _pending_waiters(request.waiters)
+            if not request.waiters:
                 del self._in_flight[context]
                 continue
-            asked.due_tick = self._ticks + (RETRY_TICKS << min(asked.asked, RETRY_DOUBLINGS_MAX))
-            asked.asked += 1
+            doublings = min(request.attempts, RETRY_DOUBLINGS_MAX)
+            request.due_tick = self._ticks + (RETRY_TICKS << doublings)
+            request.attempts += 1
             contexts.append(context)
         self._retry_due.clear()
         self.rounds += len(contexts)
-        if not self._next or len(self._in_flight) >= ROUNDS_IN_FLIGHT_MAX:
+        if not self._queued or len(self._in_flight) >= ROUNDS_IN_FLIGHT_MAX:
             return contexts
-        waiters = _pending_waiters(self._next)
-        self._next = []
+        waiters = _pending_waiters(self._queued)
+        self._queued = []
         if not waiters:
             return contexts
-        self._number += 1
+        self._round_number += 1
         self.rounds += 1
-        context = self._prefix + self._number.to_bytes(8, "big")
+        context = self._prefix + self._round_number.to_bytes(8, "big")
         self._in_flight[context] = _ReadIndexRound(waiters, self._ticks + RETRY_TICKS)
         contexts.append(context)
         return contexts
@@ -120,39 +125,46 @@ class ReadIndexRounds:
         confirmed = self._confirmed
         if not confirmed:
             return
-        if confirmed[0][0] > index and len(confirmed) > 1:
-            # A new leader may respond with a lower index than the old one did, so sort the rounds.
+        first_read_index, _ = confirmed[0]
+        if first_read_index > index and len(confirmed) > 1:
+            # A new leader may respond with a lower index than the old one did, so sort the rounds by read index.
             confirmed = deque(sorted(confirmed, key=lambda item: item[0]))
             self._confirmed = confirmed
-        while confirmed and confirmed[0][0] <= index:
-            for waiter in confirmed.popleft()[1]:
+        while confirmed:
+            read_index, waiters = confirmed[0]
+            if read_index > index:
+                return
+            confirmed.popleft()
+            for waiter in waiters:
                 if not waiter.done():
                     waiter.set_result(None)
 
     def retry_all(self) -> None:
         """Retries all in-flight ReadIndex requests and resets their backoff, after a leader change."""
-        for context, asked in self._in_flight.items():
-            asked.asked = 0
+        for context, request in self._in_flight.items():
+            request.attempts = 0
             self._retry_due[context] = None
 
     @property
     def needs_ticks(self) -> bool:
         """Whether a ReadIndex request is waiting to be sent or may have to be retried."""
-        return bool(self._next or self._retry_due or self._in_flight)
+        return bool(self._queued or self._retry_due or self._in_flight)
 
     def tick(self) -> bool:
         """Advances by one tick. Returns whether a ReadIndex request must be sent or retried."""
         self._ticks += 1
-        for context, asked in self._in_flight.items():
-            if asked.due_tick <= self._ticks:
+        for context, request in self._in_flight.items():
+            if request.due_tick <= self._ticks:
                 self._retry_due[context] = None
         return self.has_due_round
 
     def fail_all(self, kind: type[ReplicaError], reason: str) -> None:
-        groups = [asked.waiters for asked in self._in_flight.values()]
-        groups += [waiters for _, waiters in self._confirmed]
-        waiters = [*self._next, *(waiter for group in groups for waiter in group)]
-        self._next = []
+        waiters = list(self._queued)
+        for request in self._in_flight.values():
+            waiters += request.waiters
+        for _, confirmed_waiters in self._confirmed:
+            waiters += confirmed_waiters
+        self._queued = []
         self._in_flight.clear()
         self._retry_due.clear()
         self._confirmed.clear()

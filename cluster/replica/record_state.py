@@ -45,22 +45,25 @@ class RecordState:
         self.index = 0 if stored is None else int.from_bytes(stored, "big")
         """The Raft log index of the last command that was applied to the state."""
         self.sequence = self.index
+        """The Raft log index of the command that is being applied, or else of the last one."""
         self._writes: dict[bytes, bytes | None] = {}
         """The writes of the current command."""
         self._counts: dict[bytes, int] = {}
+        """The counter increments of the current command."""
         self._deleted_ranges: list[tuple[bytes, bytes]] = []
         self._merges: list[tuple[bytes, bytes]] = []
         self._batch_writes: dict[bytes, bytes | None] = {}
         """The writes of earlier commands that are not yet in the engine."""
         self._batch_counts: dict[bytes, int] = {}
+        """The counter increments of earlier commands that are not yet in the engine."""
 
     def get(self, key: bytes) -> bytes | None:
         if key in self._batch_counts:
-            self.write_batch()
+            self.write_batch()  # The engine adds the increments to the stored value.
         elif self._batch_writes:
-            found = self._batch_writes.get(key, _MISSING)
-            if found is not _MISSING:
-                return found  # type: ignore[return-value]
+            value = self._batch_writes.get(key, _MISSING)
+            if value is not _MISSING:
+                return value  # type: ignore[return-value]
         return self.engine.get(key)
 
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:

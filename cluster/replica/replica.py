@@ -51,8 +51,14 @@ class _UnappliedBatchTail(NamedTuple, Generic[ResultT]):
     unfinished: DeferredCommandResult[ResultT]
     """The suspended execution of the batch's first command, which is the long-running one."""
     commands: Sequence[tuple[int, bytes]]
-    owners: Mapping[int, int]
+    local_sequences: Mapping[int, int]
     """The sequence number of each command that this member proposed, keyed by log index."""
+
+    @property
+    def running_index(self) -> int:
+        """The log index of the long-running command."""
+        index, _ = self.commands[0]
+        return index
 
 
 class Replica(Generic[ResultT]):
@@ -73,9 +79,10 @@ class Replica(Generic[ResultT]):
         """An optional callback that returns a replacement `DurableState`, which takes over at the next `persist`."""
         self._host = host
         self._group: RaftGroup | None = None
-        self.members, self._sessions = _decode_metadata(
-            durable.replica_metadata if durable is not None and durable.index else b""
-        )
+        metadata = b""
+        if durable is not None and durable.index:
+            metadata = durable.replica_metadata
+        self.members, self._sessions = _decode_metadata(metadata)
         self.on_members: Callable[[], None] = lambda: None
         self._member_id = host.member_id
         self._incarnation = host.incarnation
@@ -88,7 +95,9 @@ class Replica(Generic[ResultT]):
         self._reject_reason = ""
         """The reason that this replica rejects requests; empty while it serves them."""
         self._remaining: _UnappliedBatchTail[ResultT] | None = None
+        """The rest of the current batch while a long-running command is applied; otherwise None."""
         self._batch_complete = asyncio.Event()
+        """Set while no batch is partly applied."""
         self._batch_complete.set()
         self._saving = asyncio.Lock()
         """The lock that prevents persisting a partly applied state, or changing a state that is being persisted."""
@@ -241,7 +250,8 @@ class Replica(Generic[ResultT]):
         """Appends a command directly after the leader's last log entry, and never proposes it again. The command may be
         lost, and its result is not returned. Leader only. Raises ProposalDropped.
         """
-        self.group.core.propose((self._proposals.wrap_untracked(command, self._member_id, self._incarnation),))
+        entry = self._proposals.wrap_untracked(command, self._member_id, self._incarnation)
+        self.group.core.propose((entry,))
         self._host.schedule(self.group)
 
     def on_leadership(self, callback: Callable[[Leadership], None]) -> None:
@@ -283,7 +293,7 @@ class Replica(Generic[ResultT]):
         self._host.schedule(self.group)
         return core.last_index
 
-    # For the driver: GroupMachine
+    # For the driver: GroupStateMachine
 
     def take_proposals(self) -> list[bytes]:
         """Dequeues the unproposed commands and adds deduplication headers. Returns none if no leader is known."""
@@ -300,11 +310,9 @@ class Replica(Generic[ResultT]):
 
     def take_read_index_requests(self) -> list[bytes]:
         """Returns the request IDs of the ReadIndex requests that are due, or none if no leader is known."""
-        return (
-            self._reads.take_due_request_ids()
-            if self._reads.has_due_round and self.group.core.leader != NO_NODE
-            else []
-        )
+        if not self._reads.has_due_round or self.group.core.leader == NO_NODE:
+            return []
+        return self._reads.take_due_request_ids()
 
     def can_apply(self, entries: Sequence[LogEntry]) -> bool:
         versions = (ENVELOPE_VERSION, MEMBERS_VERSION)
@@ -315,56 +323,61 @@ class Replica(Generic[ResultT]):
 
         Returns False if a command is long-running; `pause` then applies it and the remaining ones.
         """
-        own = self._member_id
+        member_id = self._member_id
         incarnation = self._incarnation
         unpack = ENVELOPE.unpack_from
-        admit = self._sessions.record_if_new
+        record_if_new = self._sessions.record_if_new
         commands: list[tuple[int, bytes]] = []
-        owners: dict[int, int] = {}
+        local_sequences: dict[int, int] = {}
         for index, _, _, data in entries:
             try:
-                version, origin, proposed_in, sequence, lowest = unpack(data)
+                version, origin, origin_incarnation, sequence, lowest = unpack(data)
             except struct.error:
-                version = origin = proposed_in = sequence = lowest = 0
+                version = origin = origin_incarnation = sequence = lowest = 0
+            if version == MEMBERS_VERSION:
+                CODEC.apply(data[ENVELOPE_BYTES:], self.members)
+                self.on_members()
+                continue
             if version != ENVELOPE_VERSION:
-                if version == MEMBERS_VERSION:
-                    CODEC.apply(data[ENVELOPE_BYTES:], self.members)
-                    self.on_members()
-                    continue
                 # Raising here would fail again at every restart. All members skip the entry identically.
                 self.malformed += 1
                 _log.error(
                     "skipping a log entry that is not a valid command", extra={"index": index, "bytes": len(data)}
                 )
                 continue
-            if admit(origin, proposed_in, sequence, lowest):
-                if origin == own and proposed_in == incarnation and sequence in self._proposals.pending:
-                    owners[index] = sequence
-                elif not origin:  # It is a command of `orrery recover`, which an earlier release would skip.
-                    self._host.snapshots.compact_through(self.group, index)
-                source = cast(bytes, memoryview(data)) if self._passes_views else data
-                commands.append((index, source[ENVELOPE_BYTES:]))
-            else:
+            if not record_if_new(origin, origin_incarnation, sequence, lowest):
                 self.duplicates += 1
-        if self._sessions.latest_incarnation(own) > incarnation:
+                continue
+            is_local = origin == member_id and origin_incarnation == incarnation
+            if is_local and sequence in self._proposals.pending:
+                local_sequences[index] = sequence
+            elif not origin:  # It is a command of `orrery recover`, which an earlier release would skip.
+                self._host.snapshots.compact_through(self.group, index)
+            source = cast(bytes, memoryview(data)) if self._passes_views else data
+            commands.append((index, source[ENVELOPE_BYTES:]))
+        if self._sessions.latest_incarnation(member_id) > incarnation:
             self._increase_incarnation()
-        # The tables may have changed, but that alone needs no write: it is replayed after a crash.
-        return not commands or self._apply(commands, owners)
+        if not commands:
+            # The tables may have changed, but that alone needs no write: it is replayed after a crash.
+            return True
+        return self._apply(commands, local_sequences)
 
-    def _apply(self, commands: Sequence[tuple[int, bytes]], owners: Mapping[int, int]) -> bool:
-        results = self._machine.apply(commands, owners)
+    def _apply(self, commands: Sequence[tuple[int, bytes]], local_sequences: Mapping[int, int]) -> bool:
+        results = self._machine.apply(commands, local_sequences)
         last = results[-1] if results else None
         if isinstance(last, DeferredCommandResult):
-            self._remaining = _UnappliedBatchTail(last, commands[len(results) - 1 :], owners)
+            deferred_position = len(results) - 1
+            self._remaining = _UnappliedBatchTail(last, commands[deferred_position:], local_sequences)
             self._batch_complete.clear()
         elif len(results) != len(commands):
             raise ValueError(f"the state machine gave {len(results)} results for {len(commands)} commands")
         elif self._durable is not None:
-            self._durable.record_applied(commands[-1][0], self._encode_metadata)
-        if owners:
+            last_index, _ = commands[-1]
+            self._durable.record_applied(last_index, self._encode_metadata)
+        if local_sequences:
             for (index, _), result in zip(commands, results, strict=False):
-                if index in owners and not isinstance(result, DeferredCommandResult):
-                    self._proposals.complete(owners[index], result)
+                if index in local_sequences and not isinstance(result, DeferredCommandResult):
+                    self._proposals.complete(local_sequences[index], result)
         return self._remaining is None
 
     async def _finish_applying_batch(self) -> None:
@@ -372,23 +385,23 @@ class Replica(Generic[ResultT]):
             while (rest := self._remaining) is not None:
                 result = await rest.unfinished.finish()
                 self._remaining = None
-                index = rest.commands[0][0]
+                index = rest.running_index
                 if len(rest.commands) > 1:
-                    self._apply(rest.commands[1:], rest.owners)
+                    self._apply(rest.commands[1:], rest.local_sequences)
                 elif self._durable is not None:
                     self._durable.record_applied(index, self._encode_metadata)
-                if index in rest.owners:
-                    self._proposals.complete(rest.owners[index], result)
+                if index in rest.local_sequences:
+                    self._proposals.complete(rest.local_sequences[index], result)
             self._batch_complete.set()
 
     def snapshot(self) -> Generator[bytes, None, None]:
         """Yields the replica metadata, captured at the same index as the state, and then the state machine's chunks."""
-        note = self._encode_metadata()
+        metadata = self._encode_metadata()
         chunks = self._machine.snapshot()
         # Start the state machine's generator now, at the same index as the metadata.
         first = next(chunks, b"")
         try:
-            yield note
+            yield metadata
             yield first
             yield from chunks
         finally:
@@ -399,19 +412,20 @@ class Replica(Generic[ResultT]):
     async def restore(self, chunks: AsyncIterator[bytes], index: int) -> None:
         """Restores the replica metadata from the first chunk, and the state machine from the rest."""
         await self._batch_complete.wait()
-        members, table = _decode_metadata(await anext(chunks, b""))
+        metadata = await anext(chunks, b"")
+        members, sessions = _decode_metadata(metadata)
         await self._machine.restore(chunks)
         self.members = members
-        self._sessions = table
+        self._sessions = sessions
         self.on_members()
         if self._durable is not None:
             await self._durable.commit_restore(index, self._encode_metadata())
         for sequence, pending in list(self._proposals.pending.items()):
-            if pending.attempts and table.is_applied(self._member_id, self._incarnation, sequence):
+            if pending.attempts and sessions.is_applied(self._member_id, self._incarnation, sequence):
                 self._proposals.fail(
                     sequence, ProposalTimeout("applied, but the result came only as part of a snapshot")
                 )
-        if table.latest_incarnation(self._member_id) > self._incarnation:
+        if sessions.latest_incarnation(self._member_id) > self._incarnation:
             self._increase_incarnation()
 
     def rebuild(self) -> None:
@@ -519,10 +533,12 @@ class Replica(Generic[ResultT]):
         self._host.schedule(self.group)
 
     def _is_being_applied(self, sequence: int) -> bool:
-        return self._remaining is not None and self._remaining.owners.get(self._remaining.commands[0][0]) == sequence
+        rest = self._remaining
+        return rest is not None and rest.local_sequences.get(rest.running_index) == sequence
 
 
-def _decode_metadata(note: bytes) -> tuple[MemberTable, DeduplicationTable]:
+def _decode_metadata(metadata: bytes) -> tuple[MemberTable, DeduplicationTable]:
     """Decodes the replica metadata into the member table and the deduplication table. Raises ValueError."""
-    members, sessions = MemberTable.decode_prefix(note)
-    return members, DeduplicationTable.decode(sessions) if sessions else DeduplicationTable()
+    members, encoded_sessions = MemberTable.decode_prefix(metadata)
+    sessions = DeduplicationTable.decode(encoded_sessions) if encoded_sessions else DeduplicationTable()
+    return members, sessions

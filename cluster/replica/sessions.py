@@ -55,14 +55,20 @@ class _Session:
         previous encoding.
         """
         encoded = self._encoded
-        fresh = list(self.fresh)
+        numbers = list(self.fresh)
         self.fresh.clear()
-        last = _NUMBER.unpack(encoded[-_NUMBER.size :])[0] if encoded else 0
-        if len(fresh) == FRESH_MAX or [last, *fresh] != sorted([last, *fresh]):
-            fresh = sorted(self.applied)
+        last_encoded = 0
+        if encoded:
+            (last_encoded,) = _NUMBER.unpack(encoded[-_NUMBER.size :])
+        may_have_overflowed = len(numbers) == FRESH_MAX
+        continuation = [last_encoded, *numbers]
+        if may_have_overflowed or continuation != sorted(continuation):
+            numbers = sorted(self.applied)
             encoded.clear()
-        encoded += struct.pack(f"<{len(fresh)}Q", *fresh)
-        del encoded[: len(encoded) - _NUMBER.size * len(self.applied)]
+        encoded += struct.pack(f"<{len(numbers)}Q", *numbers)
+        # The numbers that have fallen below `lowest` are at the start.
+        obsolete_bytes = len(encoded) - _NUMBER.size * len(self.applied)
+        del encoded[:obsolete_bytes]
         return encoded
 
 
@@ -83,6 +89,7 @@ class DeduplicationTable:
             return False
         applied = session.applied
         if lowest > session.lowest:
+            # Drop the numbers below `lowest`, by iterating over the gap or the set, whichever is smaller.
             if lowest - session.lowest <= len(applied):
                 for number in range(session.lowest, lowest):
                     applied.discard(number)
@@ -97,8 +104,10 @@ class DeduplicationTable:
 
     def is_applied(self, origin: int, incarnation: int, sequence: int) -> bool:
         session = self._sessions.get(origin)
-        if session is None or incarnation != session.incarnation:
-            return session is not None and incarnation < session.incarnation
+        if session is None:
+            return False
+        if incarnation != session.incarnation:
+            return incarnation < session.incarnation
         return sequence < session.lowest or sequence in session.applied
 
     def latest_incarnation(self, origin: int) -> int:
@@ -125,16 +134,16 @@ class DeduplicationTable:
                 raise ValueError("not a session table")
             at = _TABLE.size
             for _ in range(count):
-                origin, incarnation, lowest, applied = _SESSION.unpack_from(data, at)
-                if applied > SEQUENCES_MAX:
-                    raise ValueError(f"{applied} numbers of one member")
+                origin, incarnation, lowest, applied_count = _SESSION.unpack_from(data, at)
+                if applied_count > SEQUENCES_MAX:
+                    raise ValueError(f"{applied_count} numbers of one member")
                 at += _SESSION.size
                 session = table._sessions[origin] = _Session(incarnation)
                 session.lowest = lowest
-                numbers = struct.unpack_from(f"<{applied}Q", data, at)
+                numbers = struct.unpack_from(f"<{applied_count}Q", data, at)
                 session.applied = set(numbers)
                 session.fresh = deque(numbers, maxlen=FRESH_MAX)
-                at += 8 * applied
+                at += _NUMBER.size * applied_count
         except struct.error as error:
             raise ValueError("the session table is cut short") from error
         if at != len(data):

@@ -58,6 +58,7 @@ class ShardReply(Struct, omit_defaults=True):
 
     result: Raw = Raw()
     refusal: tuple[str, str, dict[str, str]] | None = None
+    """The code, the message and the details of a CommandRefused."""
     error: tuple[str, str] | None = None
     """The class name and the message of a ReplicaError."""
     splits: tuple[Split, ...] | None = None
@@ -71,7 +72,9 @@ class ShardReply(Struct, omit_defaults=True):
             code, message, details = self.refusal
             raise refused(code, message, **details)
         if self.error is not None:
-            raise _ERRORS.get(self.error[0], ReplicaError)(self.error[1])
+            error_name, message = self.error
+            error_type = _ERRORS.get(error_name, ReplicaError)
+            raise error_type(message)
         return decoder.decode(self.result)
 
 
@@ -140,10 +143,14 @@ class ShardRouter:
         deadline_s = self._loop.time() + PROPOSE_TIMEOUT_S
         while not is_local():
             leader = self._leaders.get(call.group)
-            for member in sorted(holders(), key=lambda each: (self.is_suspect(each), each != leader)):
-                if member != self._member_id and (reply := await self._try_member(member, call)) is not None:
-                    self._leaders[call.group] = reply.leader
-                    return reply
+            # Members that failed recently come last. Otherwise the leader comes first.
+            candidates = sorted(holders(), key=lambda holder: (self.is_suspect(holder), holder != leader))
+            for member in candidates:
+                if member != self._member_id:
+                    reply = await self._try_member(member, call)
+                    if reply is not None:
+                        self._leaders[call.group] = reply.leader
+                        return reply
                 if self._loop.time() >= deadline_s:
                     break
             if self._loop.time() >= deadline_s:
@@ -160,10 +167,14 @@ class ShardRouter:
 
         Returns None if the request was not sent. Raises RemoteUnreachable if its outcome is unknown.
         """
-        if self._loop.time() - self._responded_s[member] > RESPONSIVE_S and not await self._probe(member):
-            return None
+        silent_s = self._loop.time() - self._responded_s[member]
+        if silent_s > RESPONSIVE_S:
+            is_responsive = await self._probe(member)
+            if not is_responsive:
+                return None
         pending = self._pending[member]
         try:
+            # `_abort_unless_responsive` makes this timeout expire if the member stops responding.
             async with asyncio.timeout(None) as timeout:
                 pending[timeout] = None
                 self._has_pending.set()
@@ -183,10 +194,14 @@ class ShardRouter:
             if self._may_repeat(call):
                 return None
             raise RemoteUnreachable(f"the node that has shard {call.group} did not respond") from error
-        if reply is None:
+        if reply is None or not reply.leader:
             return None
-        is_rejected = reply.error is not None and (call.action != "propose" or reply.error[0] == NoLeader.__name__)
-        return reply if reply.leader and not is_rejected else None
+        if reply.error is not None:
+            error_name, _ = reply.error
+            had_no_effect = call.action != "propose" or error_name == NoLeader.__name__
+            if had_no_effect:
+                return None
+        return reply
 
     @staticmethod
     def _may_repeat(call: ShardCall) -> bool:
@@ -195,9 +210,8 @@ class ShardRouter:
     async def _send(self, member: int, call: ShardCall, timeout_s: float) -> ShardReply:
         if (channel := self._channel(member)) is None:
             return ShardReply()
-        reply: ShardReply = await channel.unary_unary(f"/{SERVICE}/{METHOD}", encode, _decode_reply)(
-            call, timeout=timeout_s
-        )
+        rpc = channel.unary_unary(f"/{SERVICE}/{METHOD}", encode, _decode_reply)
+        reply: ShardReply = await rpc(call, timeout=timeout_s)
         self._responded_s[member] = self._loop.time()
         self._failed_s[member] = -inf
         return reply
@@ -230,4 +244,5 @@ class ShardRouter:
         if not await self._probe(member):
             pending = self._pending[member]
             while pending:
-                pending.popitem()[0].reschedule(self._loop.time())
+                timeout, _ = pending.popitem()
+                timeout.reschedule(self._loop.time())

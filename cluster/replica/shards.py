@@ -98,7 +98,8 @@ class ShardStore:
         disk = await self.open_disk(directory, kind, keep=self.host.raft.has_recovered_group(group))
         if make_machine is not None:
             disk.machine = make_machine(disk.machine)
-        return Shard(group, await self.host.open_replica(group, disk.machine, disk, voters=voters, origin=origin), disk)
+        replica = await self.host.open_replica(group, disk.machine, disk, voters=voters, origin=origin)
+        return Shard(group, replica, disk)
 
     async def open_checkpoint(
         self, source: Shard[RecordStateT], directory: str, kind: type[RecordStateT]
@@ -123,14 +124,14 @@ class ShardStore:
         self._durable_states.append(disk)
         self._disks.append(disk)
         disk.on_new_engine = self._limit_memory
-        for each in self._disks:
-            self._limit_memory(each.throttled.engine)
+        for open_disk in self._disks:
+            self._limit_memory(open_disk.throttled.engine)
         return disk
 
     def _on_replica_removed(self, replica: Replica[Any]) -> None:
         self._disks = [disk for disk in self._disks if disk is not replica.durable]
-        for each in self._disks:
-            self._limit_memory(each.throttled.engine)
+        for disk in self._disks:
+            self._limit_memory(disk.throttled.engine)
 
     def _options_per_engine(self, engines: int) -> LsmOptions:
         budget = self._budget
@@ -185,13 +186,11 @@ class ShardSet(Generic[RecordStateT]):
             return shard
         replica = shard.replica
         placement = self.placement(group)
-        if (
-            replica.recovery_status
-            or replica.group.is_restoring
-            or replica.member_id not in replica.configuration.voters
-        ):
+        is_catching_up = replica.recovery_status or replica.group.is_restoring
+        if is_catching_up or replica.member_id not in replica.configuration.voters:
             return None
-        return shard if placement is None or replica.member_id in placement.voters else None
+        is_leaving = placement is not None and replica.member_id not in placement.voters
+        return None if is_leaving else shard
 
     def holders(self, group: int) -> Sequence[int]:
         """Returns the members that can have a replica of a shard. The one that is still receiving it comes last."""
@@ -239,15 +238,17 @@ class ShardSet(Generic[RecordStateT]):
 
     def _on_replica_removed(self, replica: Replica[Any]) -> None:
         if (shard := self.by_group.pop(replica.group.group_id, None)) is not None:
-            self._has_removed_replica = shard.machine.is_removed = True
+            self._has_removed_replica = True
+            shard.machine.is_removed = True
             self._update_shards()
             for callback in self.on_shard_removed:
                 callback(shard)
 
     def _is_moved_away(self, group: int) -> bool:
-        """Returns whether this member has deleted its replica of a shard."""
+        """Returns whether this member has deleted its replica of a shard. If so, `is_sparse` becomes true."""
         is_moved = self._routing is not None and self._store.host.is_removed(group)
-        self._has_removed_replica |= is_moved
+        if is_moved:
+            self._has_removed_replica = True
         return is_moved
 
     async def _call_remote(self, call: ShardCall) -> ShardReply | None:
@@ -259,14 +260,17 @@ class ShardSet(Generic[RecordStateT]):
 
     async def _serve(self, call: ShardCall) -> ShardReply | None:
         shard = self.serving(call.group)
-        return await self._execute(shard, call) if shard is not None and shard.replica.leadership.leader else None
+        if shard is None or not shard.replica.leadership.leader:
+            return None
+        return await self._execute(shard, call)
 
     async def _execute(self, shard: Shard[RecordStateT], call: ShardCall) -> ShardReply:
         """Executes another member's request."""
         leader = shard.replica.leadership.leader
         if call.action == "propose":
             return await reply_with(shard.replica.propose(call.data, timeout_s=PROPOSE_TIMEOUT_S), leader)
-        return await reply_with(shard.query(shard.machine.codec.decode_query(call.data), fresh=call.fresh), leader)
+        query = shard.machine.codec.decode_query(call.data)
+        return await reply_with(shard.query(query, fresh=call.fresh), leader)
 
     # Background tasks
 
@@ -277,12 +281,13 @@ class ShardSet(Generic[RecordStateT]):
         await run_job("leader balancing", balancer.run)
 
     def _preferred_leaders(self) -> list[PreferredLeader[object]]:
-        if self._routing is not None and (placements := self._routing.view.table.shards):
-            counts = Counter[int]()
+        placements = self._routing.view.table.shards if self._routing is not None else {}
+        if placements:
+            led_counts = Counter[int]()
             preferred = []
             for group, placement in sorted(placements.items()):
-                member = min(placement.voters, key=counts.__getitem__)
-                counts[member] += 1
+                member = min(placement.voters, key=led_counts.__getitem__)
+                led_counts[member] += 1
                 if group in self.by_group and not placement.is_moving:
                     preferred.append(PreferredLeader(group, self.by_group[group].replica, member))
             return preferred
@@ -305,7 +310,11 @@ class ShardSet(Generic[RecordStateT]):
 
     async def run_on_leaders(self, work: ShardWork[RecordStateT], job: str = "leader tasks") -> None:
         """Runs `work(shard)` for each current and future shard while this member leads it; see `run_while_leader`."""
-        await self.run_on_shards(lambda each: each.run_while_leader(partial(work, each), job, f"group {each.group}"))
+
+        def run_while_leader(shard: Shard[RecordStateT]) -> Coroutine[object, None, None]:
+            return shard.run_while_leader(partial(work, shard), job, f"group {shard.group}")
+
+        await self.run_on_shards(run_while_leader)
 
     async def propose_to(self, shard: Shard[RecordStateT], command: Command[RecordStateT, ResultT]) -> ResultT:
         return await shard.propose(command)  # The form in earlier releases.
@@ -315,8 +324,10 @@ class ShardSet(Generic[RecordStateT]):
 
     async def release_idle_memory(self, log_bytes_max: int | None = None) -> None:
         """Frees the memtables and the log entries that a burst of writes has left. Call it when the node is idle."""
-        for group in [shard.replica.group for shard in self.shards]:
-            if group.log.size_bytes > (log_bytes_max or IDLE_LOG_BYTES_MAX) and not self._is_moved_away(group.group_id):
+        threshold_bytes = log_bytes_max or IDLE_LOG_BYTES_MAX
+        groups = [shard.replica.group for shard in self.shards]
+        for group in groups:
+            if group.log.size_bytes > threshold_bytes and not self._is_moved_away(group.group_id):
                 await self._store.host.raft.snapshots.compact_idle_log(group)
 
     def _limit_log_memory(self) -> None:

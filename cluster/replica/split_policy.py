@@ -48,7 +48,10 @@ class LoadTracker:
     def end_interval(self, elapsed_s: float, policy: SplitPolicy) -> None:
         self.requests_per_s = self._requests / max(elapsed_s, policy.interval_s)
         self._requests = 0
-        self.hot_intervals = self.hot_intervals + 1 if self.requests_per_s > policy.requests_per_s_max else 0
+        if self.requests_per_s > policy.requests_per_s_max:
+            self.hot_intervals += 1
+        else:
+            self.hot_intervals = 0
 
 
 def sample_sizes(state: RangeState, engine: LsmEngine) -> list[tuple[bytes, int]]:
@@ -56,11 +59,14 @@ def sample_sizes(state: RangeState, engine: LsmEngine) -> list[tuple[bytes, int]
 
     The engine's total size is no substitute, because both halves of a split keep all tables until a compaction.
     """
-    return [
-        (key[len(prefix) :][: state.routing_key_bytes], size_bytes)
-        for prefix in state.partitioned_prefixes
-        for key, size_bytes in engine.sample_keys(*state.record_range(prefix))
-    ]
+    samples = []
+    for prefix in state.partitioned_prefixes:
+        low, high = state.record_range(prefix)
+        for key, size_bytes in engine.sample_keys(low, high):
+            unprefixed = key[len(prefix) :]
+            routing_key = unprefixed[: state.routing_key_bytes]
+            samples.append((routing_key, size_bytes))
+    return samples
 
 
 class SizeEstimate:
@@ -68,12 +74,17 @@ class SizeEstimate:
 
     def __init__(self) -> None:
         self._high: bytes | None = None
-        self._engine_bytes = self._sampled_bytes = 0
+        """The shard's upper bound at the last sampling. A split changes it."""
+        self._engine_bytes = 0
+        """The engine's total size at the last sampling."""
+        self._sampled_bytes = 0
 
     def update(self, state: RangeState, engine: LsmEngine) -> int:
         """Returns the current estimate."""
         growth = engine.size_bytes - self._engine_bytes
-        if not 0 <= growth <= self._sampled_bytes * EXTRAPOLATED_SHARE_MAX or state.descriptor.high != self._high:
+        can_extrapolate = 0 <= growth <= self._sampled_bytes * EXTRAPOLATED_SHARE_MAX
+        has_split = state.descriptor.high != self._high
+        if has_split or not can_extrapolate:
             self._high = state.descriptor.high
             self._engine_bytes = engine.size_bytes
             growth = 0
@@ -85,8 +96,11 @@ def choose_split_key(state: RangeState, engine: LsmEngine, load: LoadTracker, po
     """Returns the key at which a large or hot shard should split, or None."""
     if engine.size_bytes > policy.size_bytes_max:
         samples = sample_sizes(state, engine)
-        if sum(size for _, size in samples) > policy.size_bytes_max and (key := weighted_median(samples)):
-            return key
+        shard_bytes = sum(size for _, size in samples)
+        if shard_bytes > policy.size_bytes_max:
+            key = weighted_median(samples)
+            if key:
+                return key
     if load.hot_intervals >= policy.hot_intervals:
         return weighted_median((key, 1) for key in load.recent_keys)
     return None
@@ -98,14 +112,15 @@ def weighted_median(samples: Iterable[tuple[bytes, int]]) -> bytes | None:
     """
     ordered = sorted(samples)
     total = sum(weight for _, weight in ordered)
-    best = None
-    best_side = total * SIDE_SHARE_MIN
+    best_key = None
+    best_smaller_side = total * SIDE_SHARE_MIN
     below = 0
     previous = None
     for key, weight in ordered:
-        if key != previous and (side := min(below, total - below)) > best_side:
-            best = key
-            best_side = side
+        smaller_side = min(below, total - below)
+        if key != previous and smaller_side > best_smaller_side:
+            best_key = key
+            best_smaller_side = smaller_side
         below += weight
         previous = key
-    return best
+    return best_key
