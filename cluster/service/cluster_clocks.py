@@ -45,9 +45,9 @@ _log = logging.getLogger(__name__)
 class _ClockSample(NamedTuple):
     wall_s: float
     """The member's wall time when it handled the request."""
-    heard_s: float
+    received_s: float
     """The local monotonic time at which the response arrived."""
-    took_s: float
+    round_trip_s: float
 
 
 class SkewCorrectedClock:
@@ -104,7 +104,8 @@ class RetentionClock(Collector):
     def wall_s(self) -> float:
         """Returns the slowest member's Unix time in seconds, or 0 without a majority or with excessive skew."""
         ahead_s = [0.0, *self._offsets_s().values()]
-        if not self._is_clock_majority(len(ahead_s)) or max(ahead_s) - min(ahead_s) > SKEW_S_MAX:
+        spread_s = max(ahead_s) - min(ahead_s)
+        if not self._is_clock_majority(len(ahead_s)) or spread_s > SKEW_S_MAX:
             return 0.0
         return self._clock.wall_s() + min(ahead_s)
 
@@ -115,10 +116,17 @@ class RetentionClock(Collector):
         """
         now_s = self._clock.monotonic_s()
         others = self._others()
-        samples = filter(None, (self._samples.get(member.name) for member in others))
-        times_s = [each.wall_s + now_s - each.heard_s for each in samples if now_s - each.heard_s < SAMPLE_TTL_S]
+        times_s = []
+        for member in others:
+            sample = self._samples.get(member.name)
+            if sample is not None and now_s - sample.received_s < SAMPLE_TTL_S:
+                times_s.append(sample.wall_s + now_s - sample.received_s)
         times_s.append(self._clock.wall_s())
-        return sorted(times_s, reverse=True)[(len(others) + 1) // 2] if self._is_clock_majority(len(times_s)) else 0.0
+        if not self._is_clock_majority(len(times_s)):
+            return 0.0
+        majority = (len(others) + 1) // 2 + 1
+        latest_first = sorted(times_s, reverse=True)
+        return latest_first[majority - 1]
 
     def monotonic_s(self) -> float:
         """Returns the local monotonic time, which is not comparable between members."""
@@ -132,11 +140,12 @@ class RetentionClock(Collector):
                 return []
             of_all = f"{len(ahead_s)} of {len(self._others()) + 1}"
             return [f"only {of_all} members report their time: deletion by age is paused until a majority does"]
-        own_s = -median_low(ahead_s)
-        if abs(own_s) < SKEW_WARNING_S:
+        skew_s = -median_low(ahead_s)
+        if abs(skew_s) < SKEW_WARNING_S:
             return []
-        waits = "; deletion by age is paused until it is corrected" if abs(own_s) > SKEW_S_MAX else ""
-        return [f"its clock is {abs(own_s):,.0f} s {'ahead of' if own_s > 0 else 'behind'} the other members'{waits}"]
+        direction = "ahead of" if skew_s > 0 else "behind"
+        consequence = "; deletion by age is paused until it is corrected" if abs(skew_s) > SKEW_S_MAX else ""
+        return [f"its clock is {abs(skew_s):,.0f} s {direction} the other members'{consequence}"]
 
     def collect(self) -> Iterator[Metric]:
         family = GaugeMetricFamily(
@@ -179,12 +188,14 @@ class RetentionClock(Collector):
         """
         now_s = self._clock.monotonic_s()
         wall_s = self._clock.wall_s()
-        ahead = {}
-        for name, answer in self._samples.items():
-            if now_s - answer.heard_s < SAMPLE_TTL_S:
-                least_s = answer.wall_s + now_s - answer.heard_s - wall_s
-                ahead[name] = max(least_s, min(0.0, least_s + answer.took_s))
-        return ahead
+        offsets_s = {}
+        for name, sample in self._samples.items():
+            if now_s - sample.received_s < SAMPLE_TTL_S:
+                # The true offset is between these bounds. Use the value closest to 0.
+                offset_s_min = sample.wall_s + now_s - sample.received_s - wall_s
+                offset_s_max = offset_s_min + sample.round_trip_s
+                offsets_s[name] = max(offset_s_min, min(0.0, offset_s_max))
+        return offsets_s
 
     async def _sample_clock(self, member: Member, within_s: float = RESPONSE_TIMEOUT_S) -> bool:
         """Samples a member's clock. Returns whether the member responded."""
@@ -198,8 +209,9 @@ class RetentionClock(Collector):
         except grpc.aio.AioRpcError as error:
             _log.debug("failed to read a member's clock", extra={"member": member.name, "reason": error.details()})
             return False
-        heard_s = self._clock.monotonic_s()
-        self._samples[member.name] = _ClockSample(response.seconds + response.nanos / 1e9, heard_s, heard_s - sent_s)
+        received_s = self._clock.monotonic_s()
+        wall_s = response.seconds + response.nanos / 1e9
+        self._samples[member.name] = _ClockSample(wall_s, received_s, round_trip_s=received_s - sent_s)
         return True
 
     async def _serve_time(self, request: Empty, context: "Context") -> Timestamp:

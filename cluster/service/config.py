@@ -154,14 +154,19 @@ class ReplicatedConfig(ServiceConfig, frozen=True, forbid_unknown_fields=True, k
     @property
     def added_member_id(self) -> int:
         """This member's ID if it was added to a running cluster; 0 for an initial member."""
-        return int(self.replication.member_id or self._added_member_entry[0] or "0", 16)
+        entry_id, _ = self._added_member_entry
+        hex_id = self.replication.member_id or entry_id or "0"
+        return int(hex_id, 16)
 
     @property
     def _added_member_entry(self) -> tuple[str, str]:
         """This node's ID and peer address in `added_members`; empty strings if it has no entry."""
-        entries = (entry.partition("=") for entry in self.replication.added_members)
-        member, _, address = next((value for name, _, value in entries if name == self.node), "").partition("@")
-        return member, address
+        for entry in self.replication.added_members:
+            name, _, id_and_address = entry.partition("=")
+            if name == self.node:
+                member_id, _, address = id_and_address.partition("@")
+                return member_id, address
+        return "", ""
 
     @property
     def peer_address(self) -> str:
@@ -170,8 +175,10 @@ class ReplicatedConfig(ServiceConfig, frozen=True, forbid_unknown_fields=True, k
     def identity(self) -> ClusterIdentity:
         """Returns the identity of this member and the configured members. Raises ValueError."""
         members = self.replication.members
-        if address := self._added_member_entry[1]:
-            members = (*(each for each in members if each.partition("=")[0] != self.node), f"{self.node}={address}")
+        _, address = self._added_member_entry
+        if address:
+            others = [entry for entry in members if entry.partition("=")[0] != self.node]
+            members = (*others, f"{self.node}={address}")
         return build_identity(self.replication.cluster_token, self.node, members, self.added_member_id)
 
     @property
