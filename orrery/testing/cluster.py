@@ -76,10 +76,13 @@ class Cluster:
         self._command_name = command
         self._timeout_s = timeout_s
         self._attached_dir = run_data_dir() if attach else None
+        """The data directory of the enclosing `orrery run`, if this instance uses that cluster."""
         self._command: list[str] = []
         self._unset: list[str] = []
+        """The patterns of the inherited variables that would send a client elsewhere."""
         self._controller: subprocess.Popen[bytes] | None = None
-        self._prepared: subprocess.Popen[bytes] | None = None
+        """The process that receives the requests. None while the cluster is stopped or its attachment is deferred."""
+        self._prepared_controller: subprocess.Popen[bytes] | None = None
         """A controller that is importing the services, and has no cluster yet."""
         self._deferred_environment: dict[str, str] | None = None
         """The environment of the controller that the first request starts, after `_attach_lazily`."""
@@ -88,6 +91,7 @@ class Cluster:
         self._read_log: Callable[[bool], None] = lambda _: None
         """Under `orrery explore`, the plugin's `read_log`. A node loses its request log when it exits."""
         self._owner_pid = 0
+        """The process that may close the cluster, or 0 before the start."""
         self._lock = threading.Lock()
         self._request_id = 0
         self.env: dict[str, str] = {}
@@ -101,7 +105,7 @@ class Cluster:
         """Starts the cluster and waits until every node is ready."""
         if self._controller is not None or self._deferred_environment is not None:
             raise ClusterError("the cluster is already running")
-        self._controller, self._prepared = self._prepared, None
+        self._controller, self._prepared_controller = self._prepared_controller, None
         try:
             if self._controller is not None:
                 try:
@@ -127,13 +131,13 @@ class Cluster:
         """Starts the controller, which imports the services of the project while the caller continues."""
         self._start_controller(None)
         self._send("preload", {"project_dir": self._options["project_dir"]})
-        self._controller, self._prepared = None, self._controller
+        self._controller, self._prepared_controller = None, self._controller
 
     def _adopt_controller(self, other: Cluster) -> None:
         """Takes the controller that another instance has prepared, if it has the same command."""
         is_usable = other._command_name == self._command_name and other._owner_pid == os.getpid()
-        if other._prepared is not None and is_usable and not self._attached_dir:
-            self._prepared, other._prepared = other._prepared, None
+        if other._prepared_controller is not None and is_usable and not self._attached_dir:
+            self._prepared_controller, other._prepared_controller = other._prepared_controller, None
             self._command = other._command
             self._owner_pid = other._owner_pid
             self._request_id = other._request_id
@@ -174,11 +178,11 @@ class Cluster:
         if os.getpid() != self._owner_pid:  # pytest-forked also tears down the session's fixtures in its children.
             return
         self._deferred_environment = None
-        if self._prepared is not None:
-            self._prepared.kill()
-        controller = self._controller or self._prepared
+        if self._prepared_controller is not None:
+            self._prepared_controller.kill()
+        controller = self._controller or self._prepared_controller
         self._controller = None
-        self._prepared = None
+        self._prepared_controller = None
         if controller is None:
             return
         controller.terminate()
@@ -191,8 +195,12 @@ class Cluster:
 
     def client_environment(self) -> dict[str, str]:
         """Returns os.environ with `env` added, and without the variables that would send a client elsewhere."""
-        kept = (name for name in os.environ if not any(fnmatchcase(name, pattern) for pattern in self._unset))
-        return {**{name: os.environ[name] for name in kept}, **self.env, "ORRERY_DATA_DIR": self.data_dir}
+        environment = {}
+        for name, value in os.environ.items():
+            is_unset = any(fnmatchcase(name, pattern) for pattern in self._unset)
+            if not is_unset:
+                environment[name] = value
+        return {**environment, **self.env, "ORRERY_DATA_DIR": self.data_dir}
 
     def kill(self, *nodes: str) -> None:
         """Kills nodes with SIGKILL. With the small profile, all nodes share one process."""
@@ -322,7 +330,7 @@ def _working_directory() -> str:
 
 def _setting_text(value: object) -> str:
     if isinstance(value, (list, tuple)):
-        items = [str(each) for each in value]
-        needs_quotes = any("," in each or each.endswith(" ") for each in items)
+        items = [str(item) for item in value]
+        needs_quotes = any("," in item or item.endswith(" ") for item in items)
         return json.dumps(items, ensure_ascii=False) if needs_quotes else ",".join(items)
     return str(value).lower() if isinstance(value, bool) else str(value)

@@ -75,7 +75,9 @@ class Controller:
         self._sessions = [os.getsid(0)]
         """The sessions in which seed steps and the parent's command run."""
         self._commands: list[tuple[int, str]] = []
+        """The PID and the start time of each process that must not outlive the cluster."""
         self._command_start_wall_s = 0.0
+        """The time of the last `prepare_command`, or 0 if the parent has started no command."""
         # The handler only sets a flag: an exception between fork() and the record of the child would leak a node.
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(number, lambda *_: setattr(self, "_is_terminated", True))
@@ -88,9 +90,10 @@ class Controller:
     def preload(self, project_dir: str) -> None:
         """Imports the services of the project, or the default ones, until the next request arrives."""
         project = find_project(Path(project_dir))
-        names = [name for name in (project and project.services) or default_services() if name in SERVICES]
+        requested = project.services if project else None
+        names = [name for name in requested or default_services() if name in SERVICES]
         for name in layout.services_with_dependencies(names, "small"):
-            if select.select([0], [], [], 0)[0]:
+            if _wait_for_input(0):
                 return
             with suppress(ImportError):  # `create` reports that a package is missing.
                 preload_services([Node.on_shared_host(f"{name}-1", name, layout.HOST, layout.PORT_BASE)])
@@ -205,12 +208,12 @@ class Controller:
 
     def describe(self, environment: Mapping[str, str]) -> dict[str, object]:
         """Returns the result of `attach` for a process with this environment, to which `[env]` may refer."""
-        own = dict(os.environ)
+        original = dict(os.environ)
         try:
             _replace_environment(environment)
             return self._describe()
         finally:
-            _replace_environment(own)
+            _replace_environment(original)
 
     def _describe(self) -> dict[str, object]:
         state = self._initial
@@ -322,23 +325,31 @@ class Controller:
             # A node that was added before `attach` becomes an initial member.
             state.member_ids = {}
             state.left = []
-            excluded = [name for name, node in state.nodes.items() if node.service in kept | saved]
-            restored = restore_templates(self._directory, state, excluded)
-            self._session_data.restore(state, saved - kept)
-            for node in cluster_nodes(state):
-                self._directory.partition_rules_path(node.name).unlink(missing_ok=True)
-                if node.service.name not in kept:
-                    for name in node.service.secret_files:
-                        (self._directory.secrets / name).unlink(missing_ok=True)
+            restored = self._restore_files(kept, saved)
             if not self._standbys.take_over():
                 self._start_all(state)
             self._standbys.end_reset()
-        if not (saved and self._has_seed_steps):  # Otherwise all services were saved, with the results of the steps.
+        # With seed steps, a session fixture saves all services, so the saved data has the results of the steps.
+        is_seeded = bool(saved) and self._has_seed_steps
+        if not is_seeded:
             if self._project is not None and self._project.has_scripts:
                 reject_other_servers(self._project, self._directory, state)
             self._create_resources(restored | saved | kept)
             self._run_seed_steps()
         self._session_data.end_reset()
+
+    def _restore_files(self, kept: set[str], saved: set[str]) -> set[str]:
+        """Resets the data, partition rules and secrets of the stopped nodes. Returns the services with a template."""
+        state = self._initial
+        excluded = [name for name, node in state.nodes.items() if node.service in kept | saved]
+        restored = restore_templates(self._directory, state, excluded)
+        self._session_data.restore(state, saved - kept)
+        for node in cluster_nodes(state):
+            self._directory.partition_rules_path(node.name).unlink(missing_ok=True)
+            if node.service.name not in kept:
+                for name in node.service.secret_files:
+                    (self._directory.secrets / name).unlink(missing_ok=True)
+        return restored
 
     @property
     def _has_seed_steps(self) -> bool:
@@ -373,7 +384,8 @@ class Controller:
 
     def status(self) -> list[dict[str, object]]:
         self._start_remaining_services()
-        return [asdict(row) for row in status.collect_status(self._directory, self._directory.require_state()).rows]
+        cluster_status = status.collect_status(self._directory, self._directory.require_state())
+        return [asdict(row) for row in cluster_status.rows]
 
     def _start_remaining_services(self) -> None:
         if self._standbys is not None:
@@ -399,7 +411,10 @@ class Controller:
             end_leftovers(f"ORRERY_DATA_DIR={self._directory.root}", self._sessions, self._commands)
 
     def _one_node_per_process(self, state: ClusterState, nodes: Sequence[str]) -> list[str]:
-        return list(dict.fromkeys(state.colocated_nodes(resolve_node(state, name).name)[0] for name in nodes))
+        """Returns the first node of each process that runs one of `nodes`."""
+        names = [resolve_node(state, name).name for name in nodes]
+        first_nodes = [state.colocated_nodes(name)[0] for name in names]
+        return list(dict.fromkeys(first_nodes))
 
     def _kill_all(self) -> bool:
         """Kills the nodes, including those that an `orrery` command started in this directory.
@@ -409,8 +424,9 @@ class Controller:
         states = [self._initial]
         with suppress(OperatorError):
             states.append(self._directory.require_state())
+        latest = states[-1]
         victims = {(node.pid, node.start) for state in states for node in state.nodes.values()}
-        victims.add((states[-1].console_pid, states[-1].console_start))
+        victims.add((latest.console_pid, latest.console_start))
         for pid, start in victims:
             processes.send_signal(pid, start, signal.SIGKILL)
         for child in self._supervisor.children.values():
@@ -419,7 +435,13 @@ class Controller:
                 child.wait()
         for pid, start in victims:
             processes.wait_for_exit(pid, start, KILL_S_MAX)
-        return self._supervisor.wait_for_servers(states[-1], list(states[-1].nodes))
+        return self._supervisor.wait_for_servers(latest, list(latest.nodes))
+
+
+def _wait_for_input(timeout_s: float) -> bool:
+    """Returns whether stdin becomes readable within the timeout."""
+    readable, _, _ = select.select([0], [], [], timeout_s)
+    return bool(readable)
 
 
 def _replace_environment(environment: Mapping[str, str]) -> None:
@@ -437,9 +459,10 @@ def main() -> None:
         pending = b""
         while True:
             controller.exit_if_orphaned()
-            if not select.select([0], [], [], PARENT_POLL_S)[0]:
+            if not _wait_for_input(PARENT_POLL_S):
                 continue
-            if not (received := os.read(0, 65536)):
+            received = os.read(0, 65536)
+            if not received:
                 break
             *lines, pending = (pending + received).split(b"\n")
             for line in lines:

@@ -46,17 +46,17 @@ def wait_for_mail(
     def search(terms: str, limit: int) -> Any:
         return get("search?" + urlencode({"query": f"is:unread {terms}", "limit": limit}))
 
-    # The search narrows the candidates by the start of each value that needs no escaping or Unicode case folding.
-    address, words = (re.split(r"[^ !#-~]", (value or "")[:200])[0] for value in (to, subject))
+    address = _searchable_prefix(to)
+    words = _searchable_prefix(subject)
     while True:
         try:
-            for summary in reversed(
-                search(f'addressed:"{address}" subject:"{words}" {query}', MESSAGES_MAX)["messages"]
-            ):
-                if (to is None or to.lower() in _recipients(summary)) and (subject or "") in summary["Subject"]:
+            candidates = search(f'addressed:"{address}" subject:"{words}" {query}', MESSAGES_MAX)["messages"]
+            for summary in reversed(candidates):
+                has_recipient = to is None or to.lower() in _recipients(summary)
+                if has_recipient and (subject or "") in summary["Subject"]:
                     return dict(get(f"message/{summary['ID']}"))
-            unread = search(query, 5)
-            newest = "".join(f"\n  {each['Subject']!r} to {_recipients(each)}" for each in unread["messages"])
+            unread = search(query, limit=5)
+            newest = "".join(f"\n  {other['Subject']!r} to {_recipients(other)}" for other in unread["messages"])
             detail = f"other unread messages: {unread['messages_count']}{newest}"
         except (OSError, HTTPException) as error:
             if isinstance(error, HTTPError) and error.code in (400, 401, 403):
@@ -67,5 +67,15 @@ def wait_for_mail(
         time.sleep(POLL_INTERVAL_S)
 
 
+def _searchable_prefix(value: str | None) -> str:
+    """Returns the start of a value that needs no escaping or Unicode case folding in a search."""
+    start = (value or "")[:200]
+    return re.split(r"[^ !#-~]", start)[0]  # Splits at a quotation mark, or at anything but printable ASCII.
+
+
 def _recipients(summary: Mapping[str, Any]) -> list[str]:
-    return [each["Address"].lower() for field in ("To", "Cc", "Bcc") for each in summary[field] or ()]
+    addresses = []
+    for field in ("To", "Cc", "Bcc"):
+        recipients = summary[field] or ()
+        addresses += [recipient["Address"].lower() for recipient in recipients]
+    return addresses

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 _IS_FRESH = pytest.StashKey[bool]()
 """The pytest stash key for whether the cluster is unused since its start, so that it needs no reset."""
-_IS_PREPARED = pytest.StashKey[bool]()
+_HAS_HAD_RESET = pytest.StashKey[bool]()
 """The pytest stash key for whether the current test has had its reset."""
 _STARTED = pytest.StashKey["tuple[Cluster, dict[str, Any]]"]()
 """The pytest stash key for the test session's cluster and its options."""
@@ -58,13 +58,14 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
         if (early_config.rootpath / "orrery.toml").exists():
             _prepare_controller(early_config)
         return
-    cluster = early_config.stash[_AUTOSTARTED] = _start_cluster(early_config, {}, pytest.UsageError)
+    cluster = _start_cluster(early_config, {}, pytest.UsageError)
+    early_config.stash[_AUTOSTARTED] = cluster
     early_config.add_cleanup(cluster.close)
     monkeypatch = pytest.MonkeyPatch()
     early_config.add_cleanup(monkeypatch.undo)
     inherited_dir = os.environ.get("ORRERY_DATA_DIR")
     _set_variables(cluster, monkeypatch)
-    if inherited_dir and _is_parallel(early_config) and "PYTEST_XDIST_WORKER" not in os.environ:
+    if inherited_dir and _is_xdist_main_process(early_config):
         monkeypatch.setenv("ORRERY_DATA_DIR", inherited_dir)  # The workers must recognize an enclosing `orrery run`.
 
 
@@ -82,12 +83,13 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     from orrery.testing.session_fixtures import SessionFixtures
 
     has_options = not all(_is_own_fixture(item, "orrery_options") for item in items)
-    plugin = session.stash[_SESSION_FIXTURES] = SessionFixtures(
+    plugin = SessionFixtures(
         lambda: _running_cluster(session, has_options=has_options),
         _takes_reset,
         lambda cluster: _reset_if_used(cluster, session),
         partial(_request_controller, session.config),
     )
+    session.stash[_SESSION_FIXTURES] = plugin
     session.config.pluginmanager.register(plugin)
 
 
@@ -97,10 +99,14 @@ def _running_cluster(session: pytest.Session, *, has_options: bool) -> Cluster |
 
     config = session.config
     if _STARTED in session.stash:
-        return session.stash[_STARTED][0]
+        cluster, _ = session.stash[_STARTED]
+        return cluster
     if _AUTOSTARTED in config.stash:
         return config.stash[_AUTOSTARTED]
-    if _ATTACHED not in config.stash and run_data_dir() and not has_options and not _is_parallel(config):
+    if _ATTACHED in config.stash:
+        return config.stash[_ATTACHED]
+    can_attach = run_data_dir() and not has_options and not _is_parallel(config)
+    if can_attach:
         config.stash[_ATTACHED] = _start_cluster(config, {}, _failure)
         config.add_cleanup(config.stash[_ATTACHED].close)
     return config.stash.get(_ATTACHED, None)
@@ -113,8 +119,8 @@ def _prepare_controller(config: pytest.Config) -> None:
     from orrery.testing.command import ClusterError, run_data_dir
 
     config.stash[_PREPARED] = None
-    runs_no_tests = _is_parallel(config) and "PYTEST_XDIST_WORKER" not in os.environ
-    if runs_no_tests or getattr(config.known_args_namespace, "collectonly", False) or run_data_dir():
+    runs_no_tests = _is_xdist_main_process(config) or getattr(config.known_args_namespace, "collectonly", False)
+    if runs_no_tests or run_data_dir():
         return
     cluster = Cluster(**_default_options(config))
     config.add_cleanup(cluster.close)
@@ -137,11 +143,14 @@ def orrery_cluster(orrery_options: dict[str, Any], request: pytest.FixtureReques
     autostarted = request.config.stash.get(_AUTOSTARTED, None)
     if autostarted and orrery_options:
         raise _failure("orrery: orrery_autostart starts the cluster before orrery_options is read; use orrery.toml")
-    running = None if orrery_options else autostarted or request.config.stash.get(_ATTACHED, None)
+    running = None
+    if not orrery_options:
+        running = autostarted or request.config.stash.get(_ATTACHED, None)
     cluster = running or _start_cluster(request.config, orrery_options, _failure)
     request.session.stash[_STARTED] = cluster, orrery_options
     # Imports and earlier tests may have used a cluster that was already running.
-    is_fresh = request.session.stash[_IS_FRESH] = not autostarted and cluster.data_dir != run_data_dir()
+    is_fresh = not autostarted and cluster.data_dir != run_data_dir()
+    request.session.stash[_IS_FRESH] = is_fresh
     if is_fresh and _SESSION_FIXTURES in request.session.stash:
         request.session.stash[_SESSION_FIXTURES].on_starting_state()
     yield cluster
@@ -151,13 +160,13 @@ def orrery_cluster(orrery_options: dict[str, Any], request: pytest.FixtureReques
 
 @pytest.fixture(autouse=True)
 def _prepare_orrery(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Gives the fixtures that precede `clean_orrery` the reset cluster, and keeps them from the shell's addresses."""
-    is_ours = _takes_clean_orrery(request.node)
-    with pytest.MonkeyPatch.context() as private:
-        if is_ours:
+    """Resets the cluster and sets its variables before the fixtures that precede `clean_orrery` are set up."""
+    takes_clean_orrery = _takes_clean_orrery(request.node)
+    with pytest.MonkeyPatch.context() as patch:
+        if takes_clean_orrery:
             _prepare_test(request.getfixturevalue("orrery_cluster"), request)
-        if is_ours or {"clean_orrery", "orrery_cluster"}.issubset(request.fixturenames):
-            _set_variables(request.getfixturevalue("orrery_cluster"), private)
+        if takes_clean_orrery or {"clean_orrery", "orrery_cluster"}.issubset(request.fixturenames):
+            _set_variables(request.getfixturevalue("orrery_cluster"), patch)
         yield
 
 
@@ -176,8 +185,8 @@ def clean_orrery(
         undo()
         _set_variables(orrery_cluster, monkeypatch)
 
-    with pytest.MonkeyPatch.context() as private:
-        private.setattr(monkeypatch, "undo", undo_other_changes)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(monkeypatch, "undo", undo_other_changes)
         yield orrery_cluster
 
 
@@ -203,7 +212,7 @@ def _prepare_test(cluster: Cluster, request: pytest.FixtureRequest) -> None:
     from orrery.testing.connections import is_django_database_test
 
     session = request.session
-    if session.stash.get(_IS_PREPARED, False):
+    if session.stash.get(_HAS_HAD_RESET, False):
         return
     # A reset would end the transaction in which Django keeps the data of a test class.
     repeats_class_setup = is_django_database_test(request.cls) and cluster._has_postgres
@@ -211,7 +220,7 @@ def _prepare_test(cluster: Cluster, request: pytest.FixtureRequest) -> None:
         request.cls.tearDownClass()
         request.cls.doClassCleanups()
     _reset_if_used(cluster, session)
-    session.stash[_IS_PREPARED] = True
+    session.stash[_HAS_HAD_RESET] = True
     if repeats_class_setup:
         if _SESSION_FIXTURES in session.stash:
             session.stash[_SESSION_FIXTURES].before_use()
@@ -221,18 +230,22 @@ def _prepare_test(cluster: Cluster, request: pytest.FixtureRequest) -> None:
 def _reset_if_used(cluster: Cluster, session: pytest.Session) -> None:
     stash = session.stash
     config = session.config
-    if stash.get(_IS_FRESH, False) or stash.get(_IS_PREPARED, False):
+    if stash.get(_IS_FRESH, False) or stash.get(_HAS_HAD_RESET, False):
         return
-    known = (stash.get(_STARTED, (None,))[0], config.stash.get(_AUTOSTARTED, None), config.stash.get(_ATTACHED, None))
-    is_ours = cluster in known
+    started, _ = stash.get(_STARTED, (None, None))
+    autostarted = config.stash.get(_AUTOSTARTED, None)
+    attached = config.stash.get(_ATTACHED, None)
+    is_session_cluster = cluster in (started, autostarted, attached)
     keep = config.getini("orrery_keep")
-    explorer = _explorer_of(config, cluster.data_dir) if is_ours else None
-    if explorer is not None and not cluster._has_been_called and not keep:  # Its controller may own fault rules.
+    explorer = _explorer_of(config, cluster.data_dir) if is_session_cluster else None
+    # After a call, the cluster's own controller may hold fault rules, so that controller must perform the reset.
+    needs_own_controller = cluster._has_been_called or keep
+    if explorer is not None and not needs_own_controller:
         explorer.reset_cluster()
         cluster._after_reset()
     else:
         cluster.reset(keep=keep)
-    if is_ours and _SESSION_FIXTURES in stash:
+    if is_session_cluster and _SESSION_FIXTURES in stash:
         stash[_SESSION_FIXTURES].on_starting_state()
 
 
@@ -252,15 +265,18 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Moves `_prepare_orrery` before the other function-scoped fixtures, including those of other plugins."""
     names = list(getattr(item, "fixturenames", []))  # The sequence of pytest-cases cannot be reordered.
     if "clean_orrery" in names and "_prepare_orrery" in names:
-        at = names.index("_prepare_orrery")
-        scopes = [getattr(_definition(item, name), "scope", "") for name in names[:at]]
-        names.insert([*scopes, "function"].index("function"), names.pop(at))
+        old_index = names.index("_prepare_orrery")
+        earlier_scopes = [getattr(_definition(item, name), "scope", "") for name in names[:old_index]]
+        if "function" in earlier_scopes:
+            new_index = earlier_scopes.index("function")
+            names.insert(new_index, names.pop(old_index))
         item.fixturenames = names  # type: ignore[attr-defined]  # The item has had this attribute.
 
 
 def _definition(item: pytest.Item, name: str) -> pytest.FixtureDef[Any] | None:
     """Returns the fixture that a name refers to in a test. pytest has no public interface for this."""
-    definitions = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {}).get(name)
+    fixture_info = getattr(item, "_fixtureinfo", None)
+    definitions = getattr(fixture_info, "name2fixturedefs", {}).get(name)
     return definitions[-1] if definitions else None
 
 
@@ -283,7 +299,8 @@ def pytest_runtest_call(item: pytest.Item) -> None:
     cluster, options = item.session.stash.get(_STARTED, (None, None))
     fixtures = getattr(item, "funcargs", {})
     wanted = fixtures.get("orrery_options", options)
-    if cluster is not None and fixtures.get("orrery_cluster") is cluster and wanted != options:
+    uses_session_cluster = cluster is not None and fixtures.get("orrery_cluster") is cluster
+    if uses_session_cluster and wanted != options:
         pytest.fail(
             f"orrery: this test has the orrery_options {wanted}, but the session's cluster was started with {options}. "
             "For a second cluster, override orrery_cluster with a fixture that yields a Cluster.",
@@ -293,14 +310,16 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 
 def pytest_runtest_teardown(item: pytest.Item) -> None:
     """Records that a test may have used the cluster, even if it did not request the `clean_orrery` fixture."""
-    item.session.stash[_IS_FRESH] = item.session.stash[_IS_PREPARED] = False
+    item.session.stash[_IS_FRESH] = False
+    item.session.stash[_HAS_HAD_RESET] = False
 
 
 def _default_options(config: pytest.Config) -> dict[str, Any]:
     from orrery.testing.command import COMMAND_VARIABLE
 
     defaults: dict[str, Any] = {"project_dir": config.rootpath, "command": os.environ.get(COMMAND_VARIABLE)}
-    if (command := config.getini("orrery_command")) and not defaults["command"]:
+    command = config.getini("orrery_command")
+    if command and not defaults["command"]:
         is_relative_path = os.sep in command and not command.startswith("~")
         defaults["command"] = config.rootpath / command if is_relative_path else command
     return defaults
@@ -322,10 +341,10 @@ def _start_cluster(
         cluster = Cluster(**{**defaults, **options})
         if prepared := config.stash.get(_PREPARED, None):
             cluster._adopt_controller(prepared)
-        session: Any = config.pluginmanager.get_plugin("orrery-explore-session")
-        if cluster._attached_dir and getattr(session, "data_dir", None) == cluster._attached_dir:
-            cluster._read_log = session.read_log
         if cluster._attached_dir:
+            explore_plugin: Any = config.pluginmanager.get_plugin("orrery-explore-session")
+            if getattr(explore_plugin, "data_dir", None) == cluster._attached_dir:
+                cluster._read_log = explore_plugin.read_log
             explorer = _explorer_of(config, cluster._attached_dir)
             if explorer:
                 return cluster._attach_lazily(cluster._attached_dir, explorer.describe_cluster())
@@ -343,6 +362,10 @@ def _is_parallel(config: pytest.Config) -> bool:
         return workers != "1"
     arguments = config.known_args_namespace
     return bool(getattr(arguments, "numprocesses", None)) and not getattr(arguments, "usepdb", False)
+
+
+def _is_xdist_main_process(config: pytest.Config) -> bool:
+    return _is_parallel(config) and "PYTEST_XDIST_WORKER" not in os.environ
 
 
 def _set_variables(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -42,6 +42,7 @@ class SessionData:
         """The services that may have more than their starting state."""
         self._is_in_fixture = False
         self._problem = ""
+        """The warning that each reset prints because a fixture's data could not be saved, or an empty string."""
 
     def record_from_start(self) -> None:
         """Records the requests from now on. The caller knows that the cluster has its starting state."""
@@ -129,6 +130,7 @@ class SessionData:
             except Unreachable:
                 entries = None
             if entries is None or state.nodes[log.name].pid != self._pids[log.name]:
+                # The node is unreachable or has restarted, so its requests are unknown.
                 self._used.add(service)
                 written.add(service)
             elif entries:
@@ -158,16 +160,18 @@ class SessionData:
 
     def _copy(self, state: ClusterState, nodes: Collection[str], target: Path) -> bool:
         """Copies the data of nodes without closing their clients' connections. Returns whether it has succeeded."""
-        others = set(nodes)
+        remaining = set(nodes)
         for service in services_with_module("operations.template"):
-            if copies := {name: target / name for name in nodes if state.nodes[name].service == service}:
-                variables = client_variables_with_secrets(self._directory, state)
-                import_service_module(service, "operations.template").save_template(self._directory, variables, copies)
-                if not any(map(Path.exists, copies.values())):
-                    return False
-                others -= copies.keys()
-        with _paused(state, others):  # The copy is then what a crash would leave.
-            for name in others:
+            copies = {name: target / name for name in nodes if state.nodes[name].service == service}
+            if not copies:
+                continue
+            variables = client_variables_with_secrets(self._directory, state)
+            import_service_module(service, "operations.template").save_template(self._directory, variables, copies)
+            if not any(path.exists() for path in copies.values()):
+                return False
+            remaining -= copies.keys()
+        with _paused(state, remaining):  # The copy is then what a crash would leave.
+            for name in remaining:
                 mirror(self._directory.data_path(name), target / name)
         return True
 

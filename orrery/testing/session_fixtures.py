@@ -39,13 +39,15 @@ class SessionFixtures:
         self._item: pytest.Item | None = None
         """The test that is being set up or is running. None during a teardown."""
         self._next_item: pytest.Item | None = None
+        """The test that follows the current one, or None if the current one is the last."""
         self._is_unused = True
         """Whether only session fixtures, whose data is saved, have used the cluster since its start or reset."""
-        self._has_prepared = False
+        self._has_had_reset = False
         """Whether the current test's reset has preceded its session fixtures."""
         self._depth = 0
         """The number of session fixtures in progress. One can request another with `getfixturevalue`."""
         self._watched: Cluster | None = None
+        """The cluster whose controller is recording the requests of a session fixture, or None."""
 
     def on_starting_state(self) -> None:
         """Records that the cluster has been started or reset."""
@@ -59,7 +61,7 @@ class SessionFixtures:
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Iterator[None]:
         self._item = item
-        self._has_prepared = False
+        self._has_had_reset = False
         yield
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
@@ -100,6 +102,7 @@ class SessionFixtures:
         self._depth += 1
 
     def _watch(self) -> None:
+        """Starts to record a session fixture's requests, after the test's reset if the test takes one."""
         if self._watched is not None or self._item is None:
             return
         takes_reset = self._takes_reset(self._item)
@@ -108,19 +111,21 @@ class SessionFixtures:
         cluster = self._find_cluster()
         if cluster is None:
             return
-        if takes_reset and not self._has_prepared:
+        if takes_reset and not self._has_had_reset:
             self._reset(cluster)
-            self._has_prepared = True
+            self._has_had_reset = True
         self._request(cluster, "begin_session_fixture", is_unused=self._is_unused)
         self._watched = cluster
 
     def _end(self) -> None:
+        """Saves the written data when the outermost session fixture has ended."""
         self._depth = max(0, self._depth - 1)
         cluster = self._watched
         if self._depth or cluster is None:
             return
         self._watched = None
-        if not self._request(cluster, "end_session_fixture"):
+        is_saved = self._request(cluster, "end_session_fixture")
+        if not is_saved:
             self._is_unused = False
 
     def before_use(self) -> None:
@@ -144,7 +149,7 @@ def _requests_fixtures_dynamically(item: pytest.Item) -> bool:
     functions = [getattr(item, "function", None)]
     if info := getattr(item, "_fixtureinfo", None):  # pytest has no public interface for this.
         definitions = chain.from_iterable(info.name2fixturedefs.values())
-        functions += [each.func for each in definitions if _belongs_to_application(each)]
+        functions += [definition.func for definition in definitions if _belongs_to_application(definition)]
     codes = (getattr(inspect.unwrap(function), "__code__", None) for function in functions if function)
     return any(map(_calls_getfixturevalue, codes))
 

@@ -33,7 +33,7 @@ from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory, ClusterState
 
 SHORT_TEST_S = 1.0
-"""The time between two resets from which a standby starts all services, whichever of them the test has used."""
+"""If more seconds than this pass between two resets, the standby starts all services, not only the used ones."""
 
 
 class _Standby:
@@ -44,8 +44,10 @@ class _Standby:
         nodes = cluster_nodes(state)
         parent = directory.root / "config" / STANDBY
         parent.mkdir(exist_ok=True)
-        self.folder = folder = Path(tempfile.mkdtemp(prefix="", dir=parent))
+        folder = Path(tempfile.mkdtemp(prefix="", dir=parent))
+        self.folder = folder
         self.first = first
+        """The services that start in advance. The others start on demand."""
         self._received = b""
         self._channel, other = socket.socketpair()
         with other:
@@ -62,7 +64,8 @@ class _Standby:
         deadline_s = time.monotonic() + timeout_s
         while report not in self._reports():
             check()
-            if not self._receive(POLL_S) or time.monotonic() > deadline_s or is_process_suspended(self.process.pid):
+            is_running = self._receive(POLL_S)
+            if not is_running or time.monotonic() > deadline_s or is_process_suspended(self.process.pid):
                 return False
         return True
 
@@ -79,11 +82,13 @@ class _Standby:
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def _reports(self) -> set[str]:
-        return set(self._received.decode().split("\n")[:-1])
+        *complete_lines, _ = self._received.decode().split("\n")
+        return set(complete_lines)
 
     def _receive(self, timeout_s: float) -> bool:
         """Returns False if the process has exited."""
-        if not select.select([self._channel], [], [], timeout_s)[0]:
+        readable, _, _ = select.select([self._channel], [], [], timeout_s)
+        if not readable:
             return True
         data = b""
         with suppress(OSError):
@@ -104,18 +109,23 @@ class Standbys:
         self._timeout_s = timeout_s
         self._check = check
         self._is_possible = state.profile == "small" and state.host == layout.HOST and not state.ports_are_public
+        """Whether the cluster's configuration allows a standby. False after one has exited with VISIBLE_EXIT_CODE."""
         self._is_wanted = True
+        """False if the last reset had to preserve data that a standby cannot have."""
         self._waiting: _Standby | None = None
+        """The standby that is prepared for the next reset."""
         self._serving: _Standby | None = None
-        self._inputs: object = None
-        """The state of the files that a standby reads, as of the last start of the nodes by a reset."""
+        """The standby that took over at the last reset, or None if the nodes had an ordinary start."""
+        self._input_versions: object = None
+        """The versions of the files that a standby reads, as of the end of the last reset. None during a reset."""
         self._needed: Collection[str] = state.services
         """The services for which a reset waits."""
-        self._reset_s = 0.0
+        self._last_reset_s = 0.0
 
     def prepare(self) -> None:
         """Starts a standby if the cluster has been reset before. It does not wait."""
-        if self._is_possible and self._is_wanted and self._waiting is None and self._inputs is not None:
+        has_been_reset = self._input_versions is not None
+        if self._is_possible and self._is_wanted and has_been_reset and self._waiting is None:
             with suppress(OSError):  # The next reset works without it.
                 self._waiting = _Standby(self._supervisor, self._state, self._needed)
 
@@ -127,28 +137,34 @@ class Standbys:
         self._is_wanted = all(SERVICES[service].runs_external_server for service in with_data)
         if not self._is_wanted:
             self.close()
-        if self._serving is None or time.monotonic() - self._reset_s > SHORT_TEST_S:
+        if self._serving is None or time.monotonic() - self._last_reset_s > SHORT_TEST_S:
             self._needed = self._state.services
         elif used := self._serving.used_services():
             self._needed = _services_to_start(self._state, used)
-        if self._waiting is not None and self._inputs != _stat_inputs(self._supervisor.directory, self._state):
+        if self._waiting is not None and self._input_versions != _stat_inputs(self._supervisor.directory, self._state):
             self.close()
-        self._inputs = None
+        self._input_versions = None
 
     def take_over(self) -> bool:
         """Lets the standby serve in place of the killed nodes. Returns False if they need an ordinary start."""
         if self._serving is not None:
             self._serving.close()
-        self._serving, self._waiting = self._waiting, None
-        if (standby := self._serving) is None:
+        standby = self._waiting
+        self._serving = standby
+        self._waiting = None
+        if standby is None:
             return False
         self._supervisor.record(self._state, list(self._state.nodes), standby.process)
-        needs_all = set(self._needed) == set(self._state.services) or not set(self._needed) <= set(standby.first)
+        needed = set(self._needed)
+        has_started_needed = needed <= set(standby.first)
+        needs_all = needed == set(self._state.services) or not has_started_needed
         if needs_all:
             standby.send(TAKE_OVER, START_ALL)
+            expected_report = SERVING_ALL
         else:
             standby.send(TAKE_OVER)
-        if standby.wait_for(SERVING_ALL if needs_all else SERVING, self._timeout_s, self._check):
+            expected_report = SERVING
+        if standby.wait_for(expected_report, self._timeout_s, self._check):
             require_standard_ports_held(self._supervisor.directory, self._state)
             return True
         standby.close()
@@ -159,8 +175,8 @@ class Standbys:
 
     def end_reset(self) -> None:
         """Records that the nodes have started. Later changes of their files, even by seed steps, are a test's."""
-        self._inputs = _stat_inputs(self._supervisor.directory, self._state)
-        self._reset_s = time.monotonic()
+        self._input_versions = _stat_inputs(self._supervisor.directory, self._state)
+        self._last_reset_s = time.monotonic()
 
     def start_all(self) -> None:
         """Waits until the services that start on demand are ready, because admin requests have short timeouts."""
@@ -180,21 +196,20 @@ def _services_to_start(state: ClusterState, used: Collection[str]) -> Collection
 
     Two services can find each other through gossip, which needs all. So do users, traces and health pages.
     """
-    everything = state.services
-    has_other_ports = state.ports is not None or any(
-        "listen" in key for each in state.settings.values() for key in each
-    )
-    if has_other_ports or state.dev or state.users_keys_file or "telemetry" in everything:
-        return everything
+    all_services = state.services
+    setting_names = [name for settings in state.settings.values() for name in settings]
+    has_other_ports = state.ports is not None or any("listen" in name for name in setting_names)
+    if has_other_ports or state.dev or state.users_keys_file or "telemetry" in all_services:
+        return all_services
     if _named_files(state):  # A later start could read what the test has written to them.
-        return everything
-    if any(SERVICES[service].runs_external_server for service in everything):
-        return everything
-    for service in set(used) & set(everything):
+        return all_services
+    if any(SERVICES[service].runs_external_server for service in all_services):
+        return all_services
+    for service in set(used) & set(all_services):
         needed = layout.services_with_dependencies([service], state.profile)
         if set(used) <= set(needed) and REGISTRY not in needed:
             return needed
-    return everything
+    return all_services
 
 
 def _stat_inputs(directory: ClusterDirectory, state: ClusterState) -> list[object]:
@@ -209,8 +224,10 @@ def _stat_inputs(directory: ClusterDirectory, state: ClusterState) -> list[objec
 
 def _named_files(state: ClusterState) -> list[str]:
     """Returns the absolute paths and patterns among the settings."""
-    values = (value for settings in state.settings.values() for value in settings.values())
-    items = (item for value in values for item in (value if isinstance(value, list | tuple) else [value]))
+    items: list[object] = []
+    for settings in state.settings.values():
+        for value in settings.values():
+            items += value if isinstance(value, list | tuple) else [value]
     return [item for item in items if isinstance(item, str) and item.startswith("/")]
 
 

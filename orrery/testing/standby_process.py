@@ -36,7 +36,7 @@ VISIBLE_EXIT_CODE = 75
 
 
 class StandbyProcess:
-    """Runs `nodes` with their data in `folder`. Those of other services than `first` start only on demand."""
+    """Runs `nodes` with their data in `folder`. The services in `first` start at once, and the others on demand."""
 
     def __init__(
         self, directory: ClusterDirectory, nodes: Sequence[Node], folder: Path, first: Collection[str]
@@ -44,28 +44,32 @@ class StandbyProcess:
         self._directory = directory
         self._nodes = nodes
         self._folder = folder
-        self._first = first
+        self._first_services = first
         self._channel = socket.socket(fileno=CHANNEL_DESCRIPTOR)
         self._log = LogFile(str(folder / LOG))
         self._is_logging = False
         self._used: set[str] = set()
+        """The services that have been reported to the controller as used."""
         self.has_taken_over = asyncio.Event()
         self.all_start = asyncio.Event()
+        """Set when the services that start on demand must start."""
         self._have_started = asyncio.Event()
+        """Set when all services are ready, or the wait for them has timed out."""
         if all(node.service.name in first for node in nodes):
             self.all_start.set()
-        # An external server binds its ports itself, so its node starts after the takeover.
-        own = [node for node in nodes if not node.service.runs_external_server]
-        self._users = {
-            node.ports[name]: ANY_SERVICE if name in ("admin", "membership") else node.service.name
-            for node in own
-            for name in node.service.ports
-        }
+        self._service_by_port: dict[int, str] = {}
         """The service that the clients of each port need."""
-        datagram_ports = [
-            node.ports[name] for node in own for name, at in node.service.ports.items() if at.has_datagrams
-        ]
-        ports = [SocketPort(number, socket.SOCK_STREAM) for number in self._users]
+        datagram_ports = []
+        for node in nodes:
+            if node.service.runs_external_server:
+                continue  # An external server binds its ports itself, so its node starts after the takeover.
+            for name, port in node.service.ports.items():
+                number = node.ports[name]
+                needs_all_services = name in ("admin", "membership")
+                self._service_by_port[number] = ANY_SERVICE if needs_all_services else node.service.name
+                if port.has_datagrams:
+                    datagram_ports.append(number)
+        ports = [SocketPort(number, socket.SOCK_STREAM) for number in self._service_by_port]
         ports += [SocketPort(number, socket.SOCK_DGRAM) for number in datagram_ports]
         self.net = StandbyNet(nodes[0].host, ports, self._on_client, self._on_foreign_address)
 
@@ -88,16 +92,17 @@ class StandbyProcess:
                 group.create_task(exit_if_replaced(self._directory.root / "data", stop)),
                 group.create_task(self._open_ports(colocation)),
             ]
-            await asyncio.wait(
-                [group.create_task(self._run_node(node, stop, colocation), name=node.name) for node in self._nodes]
-            )
+            node_tasks = [
+                group.create_task(self._run_node(node, stop, colocation), name=node.name) for node in self._nodes
+            ]
+            await asyncio.wait(node_tasks)
             for task in helpers:
                 task.cancel()
 
     async def _run_node(self, node: Node, stop: StopSignal, colocation: StartupCoordinator) -> None:
         if node.service.runs_external_server:
             await stop.wait_for(self.has_taken_over)
-        if node.service.name not in self._first:
+        if node.service.name not in self._first_services:
             await stop.wait_for(self.all_start)
         if stop.is_set:
             return
@@ -106,24 +111,26 @@ class StandbyProcess:
             (self._folder / node.name).mkdir()
             environment["ORRERY_DATA_DIR"] = str(self._folder / node.name)
         file = str(self._directory.config_path(node.name))
-        kind, config = load_service(node.service.name, file, environment, insecure=False)
+        service_type, config = load_service(node.service.name, file, environment, insecure=False)
         if not self._is_logging:
             self._is_logging = True
             configure_logs(node.service.name, node.name, level=config.log.level.upper())
-        await run_colocated(kind, config, stop, colocation)
+        await run_colocated(service_type, config, stop, colocation)
 
     async def _open_ports(self, colocation: StartupCoordinator) -> None:
         await self.has_taken_over.wait()
-        while not all(map(colocation.is_ready, self._first)):  # noqa: ASYNC110 - readiness checks have no events
+        while not all(map(colocation.is_ready, self._first_services)):  # noqa: ASYNC110 - readiness checks have no events
             await asyncio.sleep(POLL_S)
-        await self.net.serve({number for number, service in self._users.items() if service in self._first})
+        first_ports = {number for number, service in self._service_by_port.items() if service in self._first_services}
+        await self.net.serve(first_ports)
         self._report(SERVING)
         await self.all_start.wait()
         now_s = asyncio.get_running_loop().time
         services = [node.service.name for node in self._nodes]
         began_s = now_s()
         while not all(map(colocation.is_ready, services)):
-            if is_overdue := now_s() - began_s > WAIT_S_MAX:  # A test can partition a service before it is ready.
+            is_overdue = now_s() - began_s > WAIT_S_MAX
+            if is_overdue:  # A test can partition a service before it is ready.
                 self._end_start()
                 for node in self._nodes:
                     if colocation.is_ready(node.service.name):
@@ -131,7 +138,7 @@ class StandbyProcess:
                     elif node.service.name in colocation.progress:
                         await self.net.serve([node.ports["admin"]])
             await asyncio.sleep(OVERDUE_POLL_S if is_overdue else POLL_S)
-        await self.net.serve(self._users)
+        await self.net.serve(self._service_by_port)
         self._end_start()
         self._report(SERVING_ALL)
 
@@ -159,28 +166,28 @@ class StandbyProcess:
     def _take_over(self) -> None:
         self.net.bind()
         for node in self._nodes:
-            own = self._folder / node.name
+            standby_path = self._folder / node.name
             final = self._directory.data_path(node.name)
-            if own.exists():
-                own.rename(final)
-                own.symlink_to(final)  # The node keeps using this path.
+            if standby_path.exists():
+                standby_path.rename(final)
+                standby_path.symlink_to(final)  # The node keeps using this path.
             else:
                 final.mkdir(exist_ok=True)
         self._log.move(str(self._directory.log_path(self._nodes[0].name)))
         self.has_taken_over.set()
 
     def _on_client(self, port: int) -> None:
-        self._on_use(self._users[port])
+        self._on_use(self._service_by_port[port])
 
     def _on_use(self, service: str) -> None:
         if service not in self._used:
             self._used.add(service)
             self._report(service)
-            if service not in self._first:
+            if service not in self._first_services:
                 self.all_start.set()
 
     def _on_foreign_address(self, host: str, port: int) -> None:
-        """A standby must not be visible, for example through the health checks of a gateway's upstream."""
+        """Exits if this process would contact another server before the takeover, for example in a health check."""
         is_own = any(host == node.host and port in node.ports.values() for node in self._nodes)
         if is_own and not self.has_taken_over.is_set():
             raise ConnectionRefusedError(f"port {port} is not open yet")

@@ -17,7 +17,9 @@ from plugin.local.state import ClusterDirectory, ClusterState
 def save_templates(directory: ClusterDirectory, state: ClusterState) -> None:
     """Saves the data of a running cluster whose resources exist. Raises OperatorError."""
     for service in services_with_module("operations.template"):
-        if copies := {name: _path(directory) / name for name, node in state.nodes.items() if node.service == service}:
+        nodes = [name for name, node in state.nodes.items() if node.service == service]
+        if nodes:
+            copies = {name: _path(directory) / name for name in nodes}
             variables = client_variables_with_secrets(directory, state)
             import_service_module(service, "operations.template").save_template(directory, variables, copies)
 

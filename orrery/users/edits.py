@@ -23,11 +23,10 @@ CREDENTIAL_FIELDS = {"tokens": "tokens", "keys": "access_keys", "certificates": 
 
 def prepare_password(options: Namespace, random: Randomness) -> None:
     """Reads or generates the password once, before the transaction, which may be retried."""
-    password = (
-        sys.stdin.buffer.readline(CREDENTIAL_BYTES_MAX).rstrip(b"\r\n")
-        if options.password_stdin
-        else random.bytes(16).hex().encode()
-    )
+    if options.password_stdin:
+        password = sys.stdin.buffer.readline(CREDENTIAL_BYTES_MAX).rstrip(b"\r\n")
+    else:
+        password = random.bytes(16).hex().encode()
     if not 0 < len(password) <= 1024:
         raise OperatorError("a password must have 1 to 1024 bytes", code=2)
     options.shown_password = {} if options.password_stdin else {"password": password.decode()}
@@ -57,17 +56,23 @@ def edit(options: Namespace, change: Change) -> Row:
         case "roles":
             _edit_roles(options, change)
         case "grants":
-            grant = _parse_grant(options)
-            grants = change.role(options.role).grants
-            if options.verb == "add":
-                validate_grant(grant)
-            elif grant not in grants:
-                raise OperatorError(f"the role has no such grant; see `orrery users grants list {options.role}`")
-            others = tuple(each for each in grants if each != grant)
-            change.update_role(options.role, grants=(*others, grant) if options.verb == "add" else others)
+            _edit_grants(options, change)
         case _:
             return _edit_credentials(options, change)
     return {}
+
+
+def _edit_grants(options: Namespace, change: Change) -> None:
+    grant = _parse_grant(options)
+    grants = change.role(options.role).grants
+    others = tuple(other for other in grants if other != grant)
+    if options.verb == "add":
+        validate_grant(grant)
+        change.update_role(options.role, grants=(*others, grant))
+    elif grant in grants:
+        change.update_role(options.role, grants=others)
+    else:
+        raise OperatorError(f"the role has no such grant; see `orrery users grants list {options.role}`")
 
 
 def _edit_roles(options: Namespace, change: Change) -> None:
@@ -86,32 +91,37 @@ def _edit_roles(options: Namespace, change: Change) -> None:
 def _edit_credentials(options: Namespace, change: Change) -> Row:
     name = options.name
     field = CREDENTIAL_FIELDS[options.action]
-    held = getattr(change.user(name), field)
+    credentials = getattr(change.user(name), field)
     if options.verb == "remove":
-        kept = tuple(each for each in held if getattr(each, "id", each) != options.id)
-        if kept == held:
+        remaining = tuple(credential for credential in credentials if _credential_id(credential) != options.id)
+        if remaining == credentials:
             raise OperatorError(f"{name} has no such credential; see `orrery users {options.action} list {name}`")
-        change.update_user(name, **{field: kept})
+        change.update_user(name, **{field: remaining})
     elif field == "tokens":
         if options.ttl is not None and not 0 < options.ttl < 2**32:
             raise OperatorError("--ttl must be a positive number of seconds", code=2)
-        token_id, token = change.add_token(name, int(time.time()) + options.ttl if options.ttl else 0)
+        expires_s = int(time.time()) + options.ttl if options.ttl else 0
+        token_id, token = change.add_token(name, expires_s)
         return {"name": name, "id": token_id, "token": token}
     elif field == "access_keys":
         key = change.add_access_key(name)
         return {"name": name, "access_key_id": key.id, "secret_access_key": key.secret}
     else:
-        change.update_user(name, certificates=tuple(dict.fromkeys([*held, options.id])))
+        change.update_user(name, certificates=tuple(dict.fromkeys([*credentials, options.id])))
     return {}
+
+
+def _credential_id(credential: object) -> object:
+    """Returns the ID of a token or an access key. A certificate is stored as its name, which is also its ID."""
+    return getattr(credential, "id", credential)
 
 
 def _parse_grant(options: Namespace) -> Grant:
     if options.service not in (*SERVICES, "console", ALL):
         raise OperatorError(f"there is no service {options.service!r}; there are: {', '.join(SERVICES)}, *", code=2)
     start, end = map(os.fsencode, options.range or ("", ""))
-    grant = Grant(
-        options.service, tuple(sorted(set(options.actions.split(",")))), start, end, options.deny, options.kind
-    )
+    actions = tuple(sorted(set(options.actions.split(","))))
+    grant = Grant(options.service, actions, start, end, options.deny, options.kind)
     if options.resource is not None:
         return grant.for_name(os.fsencode(options.resource))
     return grant if options.prefix is None else grant.for_prefix(os.fsencode(options.prefix))
@@ -127,15 +137,15 @@ def list_rows(options: Namespace, directory: Directory) -> list[Row]:
             )
     if options.action == "list":
         return [
-            {"name": each.name, "roles": list(each.roles), "scope": each.scope or ALL}
-            for each in directory.users.values()
+            {"name": user.name, "roles": list(user.roles), "scope": user.scope or ALL}
+            for user in directory.users.values()
         ]
     if options.action == "roles":
         for role in directory.roles.values():
             _warn_of_invalid_grants(role)
         return [
-            {"name": each.name, "grants": len(each.grants), "scope": each.scope or ALL}
-            for each in directory.roles.values()
+            {"name": role.name, "grants": len(role.grants), "scope": role.scope or ALL}
+            for role in directory.roles.values()
         ]
     if options.action == "grants":
         if options.role not in directory.roles:
@@ -147,7 +157,8 @@ def list_rows(options: Namespace, directory: Directory) -> list[Row]:
     user = directory.users[options.name]
     if options.action == "tokens":
         return [{"id": token.id, "expires_s": token.expires_s or None} for token in user.tokens]
-    return [{"id": getattr(each, "id", each)} for each in getattr(user, CREDENTIAL_FIELDS[options.action])]
+    credentials = getattr(user, CREDENTIAL_FIELDS[options.action])
+    return [{"id": _credential_id(credential)} for credential in credentials]
 
 
 def _warn_of_invalid_grants(role: Role) -> None:

@@ -8,7 +8,7 @@ from plugin.errors import OperatorError
 from plugin.grants import COMMON_ACTIONS, GrantRules, ResourceRules
 from runtime.terminal import print_error
 
-_PART = "operations.grants"
+_RULES_MODULE = "operations.grants"
 
 
 def validate_grant(grant: Grant) -> None:
@@ -28,24 +28,25 @@ def find_problem(grant: Grant) -> str:
     if problem := _check_spelling(grant):
         return problem
     resource = _resource_rules(grant)
-    if resource.actions and not {*grant.actions} <= {*resource.actions}:
+    if resource.actions and not set(grant.actions).issubset(resource.actions):
         return f"the actions on a {grant.kind or grant.service} are: {', '.join(resource.actions)}"
     if _is_for_range(grant):
-        return "the range is empty; START must sort before END" if b"" < grant.end <= grant.start else ""
+        is_empty = grant.end != b"" and grant.end <= grant.start
+        return "the range is empty; START must sort before END" if is_empty else ""
     return _check_name(grant, resource)
 
 
 @cache
 def _service_rules(service: str) -> GrantRules:
     """Returns a service's rules. Those for ALL have the kinds and the actions of every service."""
-    services = services_with_module(_PART)
+    services = services_with_module(_RULES_MODULE)
     if service == ALL:
-        every = [_service_rules(name) for name in services]
+        all_rules = [_service_rules(name) for name in services]
         return GrantRules(
-            kinds={kind: resource for rules in every for kind, resource in rules.kinds.items()},
-            extra_actions=[action for rules in every for action in rules.extra_actions],
+            kinds={kind: resource for rules in all_rules for kind, resource in rules.kinds.items()},
+            extra_actions=[action for rules in all_rules for action in rules.extra_actions],
         )
-    return import_service_module(service, _PART).GRANT_RULES if service in services else GrantRules()
+    return import_service_module(service, _RULES_MODULE).GRANT_RULES if service in services else GrantRules()
 
 
 def _resource_rules(grant: Grant) -> ResourceRules:
@@ -71,7 +72,8 @@ def _check_spelling(grant: Grant) -> str:
     for action in grant.actions:
         if action not in general_actions and action not in resource.actions:
             return f"the action {action} requires --kind {kind_by_action[action]}"
-    names = (grant.start + grant.end if _is_for_range(grant) else grant.start).decode(errors="replace")
+    encoded_names = grant.start + grant.end if _is_for_range(grant) else grant.start
+    names = encoded_names.decode(errors="replace")
     if resource.is_lowercase and names != names.lower():
         return "the names of services, nodes and commands must be lowercase in a grant"
     return ""
@@ -85,9 +87,9 @@ def _check_name(grant: Grant, resource: ResourceRules) -> str:
         return "names are not patterns; use --prefix with the text before the *"
     if name.startswith(("arn:", "s3://", "http://", "https://")) and not _service_rules(grant.service).allows_urls:
         return "a grant takes the name of a resource, not its ARN or URL"
-    invalid = {*name} & resource.forbidden_characters
+    invalid = set(name) & resource.forbidden_characters
     if resource.allowed_characters is not None:
-        invalid |= {*name} - resource.allowed_characters
+        invalid |= set(name) - resource.allowed_characters
     if invalid:
         return f"no {grant.kind or grant.service} name contains {min(invalid)!r}"
     return resource.check_name(grant, name) if resource.check_name else ""

@@ -51,7 +51,7 @@ async def _connect_and_run(options: Namespace) -> None:
     state = None if options.kv_peers else directory.require_state()
     if state is None:
         peers = options.kv_peers.split(",")
-        files = [os.environ[each] for each in CERTIFICATE_VARIABLES if each in os.environ]
+        files = [os.environ[variable] for variable in CERTIFICATE_VARIABLES if variable in os.environ]
     else:
         peers = [node.address("peer") for node in cluster_nodes(state) if node.service.name == "kv"]
         files = list(client_certificate(state.certificates) or ())
@@ -106,10 +106,14 @@ async def _commit(
             f"kv, which stores the users, is unavailable: {error.message}. The change may still take effect; "
             "check `orrery users audit` when kv responds again"
         ) from error
-    lines = [json.dumps(fields)] if as_json else [f"{name}: {value}" for name, value in fields.items()]
-    print(*lines or ["Done."], sep="\n", flush=True)
+    if as_json:
+        print(json.dumps(fields), flush=True)
+    else:
+        lines = [f"{name}: {value}" for name, value in fields.items()]
+        print("\n".join(lines) or "Done.", flush=True)
     if state is None:
-        nodes = [name.decode() for name in (await store.read(APPLIED_PREFIX))[0]]
+        applied_by_node, _ = await store.read(APPLIED_PREFIX)
+        nodes = [name.decode() for name in applied_by_node]
     elif state.users_keys_file:
         nodes = [name for name, node in state.nodes.items() if node.pid and is_alive(node.pid, node.start)]
     else:
@@ -132,10 +136,10 @@ async def _audit_rows(
         print_error(f"warning: changes are omitted, because kv is unavailable: {error.message}")
     if state is not None:
         for node in [*state.nodes, "console"]:
-            records = map(parse_log_record, last_lines(directory.log_path(node), count, lambda line: '"audit"' in line))
-            rows += (
-                _audit_row(each.get("time", ""), each["audit"], each) for each in records if each and "audit" in each
-            )
+            for line in last_lines(directory.log_path(node), count, lambda line: '"audit"' in line):
+                record = parse_log_record(line)
+                if record and "audit" in record:
+                    rows.append(_audit_row(record.get("time", ""), record["audit"], record))
     return sorted(rows, key=lambda row: str(row["time"]))[-count:]
 
 

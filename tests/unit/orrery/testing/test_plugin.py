@@ -362,7 +362,7 @@ def test_an_earlier_test_cannot_break_the_controller_that_has_started_before_the
 import os
 from orrery.testing.plugin import _PREPARED
 def test_first(request, tmp_path):
-    prepared = request.config.stash[_PREPARED]._prepared
+    prepared = request.config.stash[_PREPARED]._prepared_controller
     {damage}
 def test_second(clean_orrery):
     assert clean_orrery.status()
@@ -378,7 +378,7 @@ os.mkdir("later")
 os.environ["TMPDIR"] = os.path.abspath("later")
 @pytest.fixture(scope="session", autouse=True)
 def prepared(request):
-    return request.config.stash[_PREPARED]._prepared
+    return request.config.stash[_PREPARED]._prepared_controller
 def test_it(prepared, orrery_cluster):
     assert orrery_cluster._controller is prepared
     assert orrery_cluster.data_dir.startswith(os.environ["TMPDIR"])
@@ -387,7 +387,7 @@ def test_it(prepared, orrery_cluster):
     tests = """
 from orrery.testing.plugin import _PREPARED
 def test_unused(request):
-    open("pid", "w").write(str(request.config.stash[_PREPARED]._prepared.pid))
+    open("pid", "w").write(str(request.config.stash[_PREPARED]._prepared_controller.pid))
 """
     assert "1 passed" in run(tests, *PYTEST)
     with pytest.raises(ProcessLookupError):
