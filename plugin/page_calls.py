@@ -86,11 +86,12 @@ class CallContext:
         directory = self.api.directory
         state = directory.require_state()
         variables = client_environment(directory, state)
-        if (own := self.user_aws_credentials) is None:
+        credentials = self.user_aws_credentials
+        if credentials is None:
             variables |= secret_env_variables(directory, state)
         else:
-            variables |= {"AWS_ACCESS_KEY_ID": own.id, "AWS_SECRET_ACCESS_KEY": own.secret}
-            variables["AWS_SESSION_TOKEN"] = own.token
+            variables |= {"AWS_ACCESS_KEY_ID": credentials.id, "AWS_SECRET_ACCESS_KEY": credentials.secret}
+            variables["AWS_SESSION_TOKEN"] = credentials.token
         return {name: value for name, value in variables.items() if name.startswith("AWS_")}
 
 
@@ -113,12 +114,12 @@ def retried_call(
     about the time when its first request fails, so `ready_node_first` then chooses another.
     """
 
-    async def run_twice(context: CallContext, asked: Any) -> object:
+    async def run_twice(context: CallContext, arguments: Any) -> object:
         try:
-            return await run(context, asked)
+            return await run(context, arguments)
         except HttpError as error:
             if error.status != 503:
                 raise
-        return await run(context, asked)
+        return await run(context, arguments)
 
     return Call(run_twice, parameters, needs_key=needs_key)

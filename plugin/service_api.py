@@ -40,19 +40,21 @@ async def request_json(
     if not method:
         method = "GET" if body is None else "POST"
     data = b"" if body is None else msgspec.json.encode(body)
-    answer = bytearray()
+    content = bytearray()
     async with await http.request(method, url, [("host", url.authority), *headers], data) as reply:
         while chunk := await reply.stream.read(CHUNK_BYTES):
-            answer += chunk
+            content += chunk
     try:
-        found = msgspec.json.decode(answer)
+        document = msgspec.json.decode(content)
     except msgspec.DecodeError as error:
         raise BadResponse(str(error)) from error
     if reply.status != 200:
-        problem = found.get("message") or found.get("error", "")
+        problem = document.get("message") or document.get("error", "")
         # OpenSearch's errors are objects.
-        raise HttpError(reply.status, problem.get("reason", str(problem)) if isinstance(problem, dict) else problem)
-    return found
+        if isinstance(problem, dict):
+            problem = problem.get("reason", str(problem))
+        raise HttpError(reply.status, problem)
+    return document
 
 
 async def fetch_stream_messages(http: HttpClient, url: Url) -> list[Any]:
@@ -65,7 +67,8 @@ async def fetch_stream_messages(http: HttpClient, url: Url) -> list[Any]:
         if reply.status != 200:
             error = msgspec.json.decode(data)
             raise HttpError(reply.status, error.get("error", error)["message"])
-        lines = [msgspec.json.decode(line) for line in data.split(b"\n")[:-1]]
+        *complete_lines, _ = data.split(b"\n")
+        lines = [msgspec.json.decode(line) for line in complete_lines]
     except msgspec.DecodeError as error:
         raise BadResponse(str(error)) from error
     return [line["result"] for line in lines if "result" in line]
@@ -152,26 +155,27 @@ class ServiceApiClient:
         """Repeats a read on the next node after a network error or the status 503. A write may then have taken effect,
         so it is sent to a ready node, and is repeated only if the connection could not be opened.
         """
-        why = f"no process of {self.service} is running"
+        failure = f"no process of {self.service} is running"
         nodes = sorted(self.live_nodes(), key=lambda node: self.rank(node.name))
         if self.reads_from_ready_node or not is_read:
             nodes = await self.ready_node_first()
         for node in nodes:
             # A service with a separate gRPC or API port serves JSON on that port.
-            port = next(filter(None, map(node.ports.get, (self.port, "grpc", "api", "client"))))
+            candidates = [node.ports.get(name) for name in (self.port, "grpc", "api", "client")]
+            port = next(candidate for candidate in candidates if candidate)
             url = Url("https" if node.certificates else "http", node.host, port, target)
             try:
                 return await call(self.http, url)
             except OSError as error:
-                why = f"{node.name}: {str(error) or type(error).__name__}"
+                failure = f"{node.name}: {str(error) or type(error).__name__}"
                 if not is_read and not isinstance(error, _CONNECT_ERRORS):
                     advice = "check whether it took effect before you repeat it"
-                    raise HttpError(503, f"the outcome of the request is unknown ({why}); {advice}") from error
+                    raise HttpError(503, f"the outcome of the request is unknown ({failure}); {advice}") from error
             except HttpError as error:
                 if error.status != 503 or not is_read:
                     raise
-                why = error.message
-        raise HttpError(503, why)
+                failure = error.message
+        raise HttpError(503, failure)
 
     async def ready_node_first(self) -> list[Node]:
         """Returns the live nodes by rank, except that a ready one comes first."""
@@ -188,27 +192,29 @@ class ServiceApiClient:
         url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], "/readyz")
         try:
             async with asyncio.timeout(READINESS_S_MAX):
-                response = await _read_response(self.http, url)
+                status, _ = await _read_response(self.http, url)
         except (OSError, HttpError):
             return False
-        return response[0] == 200
+        return status == 200
 
     async def query_all_admin_ports(self, target: str) -> dict[str, Any]:
         """Queries each process's admin port and returns the responses by node. Skips unreachable processes."""
-        found = {}
+        responses = {}
         for node in self.live_nodes():
             url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], target)
             with suppress(OSError):
-                found[node.name] = await request_json(self.http, url)
-        return found
+                responses[node.name] = await request_json(self.http, url)
+        return responses
 
     def live_nodes(self) -> Iterator[Node]:
         """Yields the service's processes that are running and not paused."""
         state = self.directory.require_state()
         for node in cluster_nodes(state):
-            known = state.nodes[node.name]
-            pid = known.pid if known.service == self.service else None
-            if pid and is_alive(pid, known.start) and not is_process_suspended(pid):
+            node_state = state.nodes[node.name]
+            pid = node_state.pid
+            if node_state.service != self.service or not pid:
+                continue
+            if is_alive(pid, node_state.start) and not is_process_suspended(pid):
                 yield node
 
 
@@ -231,10 +237,13 @@ def call_blocking(
     files = client_certificate(state.certificates)
 
     async def send_request() -> T:
-        tls = files and TlsFiles(TlsSection(files.certificate, files.key, files.ca)).client_context("http/1.1")
+        tls = None
+        if files:
+            section = TlsSection(files.certificate, files.key, files.ca)
+            tls = TlsFiles(section).client_context("http/1.1")
         http = HttpClient(with_token(EventLoopNet(), local_cluster_token(state.users_keys_file)), tls=tls)
         client = ServiceApiClient(service, directory, http)
-        client.rank = lambda node: node != first_node
+        client.rank = lambda node: 0 if node == first_node else 1
         client.reads_from_ready_node = not first_node
         try:
             return await call(client)

@@ -8,8 +8,6 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import reduce
-from operator import getitem
 from typing import Any, TypeAlias
 from urllib.parse import quote
 
@@ -100,9 +98,13 @@ class ApiTable:
     columns: Mapping[str, Cell]
 
     async def read(self, api: ServiceApiClient, name: str, row: Any) -> RowDetails:
-        found = (await api.request(self.path.format(name=quote(name, safe=""))) if self.path else row)[self.field]
-        note = f"and {len(found) - PAGE:,} more" if len(found) > PAGE else ""
-        return RowDetails(list(self.columns), [_format_cells(each, self.columns) for each in found[:PAGE]], note=note)
+        document = row
+        if self.path:
+            document = await api.request(self.path.format(name=quote(name, safe="")))
+        items = document[self.field]
+        note = f"and {len(items) - PAGE:,} more" if len(items) > PAGE else ""
+        rows = [_format_cells(item, self.columns) for item in items[:PAGE]]
+        return RowDetails(list(self.columns), rows, note=note)
 
 
 @dataclass(frozen=True)
@@ -132,28 +134,37 @@ class ApiView(View):
 
     async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
         target = self.path.format(prefix=quote(asked.prefix, safe=""), limit=PAGE, start=quote(asked.start, safe=""))
-        answer = await api.request(target)
-        found = reduce(getitem, self.field.split("."), answer)
+        response = await api.request(target)
+        items = response
+        for key in self.field.split("."):
+            items = items[key]
         if self.next:
-            next_start = answer[self.next]
+            next_start = response[self.next]
             note = ""
         else:
-            found = [each for each in found if self._row_name(each).startswith(asked.prefix)]
-            note = f"{len(found):,}"
+            items = [item for item in items if self._row_name(item).startswith(asked.prefix)]
+            note = f"{len(items):,}"
             start = int(asked.start or 0)
-            next_start = str(start + PAGE) if len(found) > start + PAGE else ""
-            found = found[start : start + PAGE]
+            end = start + PAGE
+            next_start = str(end) if len(items) > end else ""
+            items = items[start:end]
         if self.each:
-            found = await asyncio.gather(*(api.request(self.each.format(name=quote(name, safe=""))) for name in found))
-        opened = next((each for each in found if self._row_name(each) == asked.opened), None)
-        details = await self.details.read(api, asked.opened, opened) if self.details and opened else None
-        rows = [Row(name, cells) for name, *cells in (_format_cells(each, self.columns) for each in found)]
+            targets = [self.each.format(name=quote(name, safe="")) for name in items]
+            items = await asyncio.gather(*map(api.request, targets))
+        opened = next((item for item in items if self._row_name(item) == asked.opened), None)
+        details = None
+        if self.details and opened:
+            details = await self.details.read(api, asked.opened, opened)
+        rows = []
+        for item in items:
+            name, *cells = _format_cells(item, self.columns)
+            rows.append(Row(name, cells))
         return RowPage(rows, next_start, note, details)
 
-    def _row_name(self, found: Any) -> str:
-        return found if isinstance(found, str) else _format_cells(found, self.columns)[0]
+    def _row_name(self, item: Any) -> str:
+        return item if isinstance(item, str) else _format_cells(item, self.columns)[0]
 
 
-def _format_cells(found: Any, columns: Mapping[str, Cell]) -> list[str]:
-    values = (found[cell] if isinstance(cell, str) else cell(found) for cell in columns.values())
+def _format_cells(item: Any, columns: Mapping[str, Cell]) -> list[str]:
+    values = (item[cell] if isinstance(cell, str) else cell(item) for cell in columns.values())
     return [f"{value:,}" if isinstance(value, int) else str(value) for value in values]

@@ -98,7 +98,8 @@ class ServiceBackup:
             try:
                 pieces = aiter(call)
                 first = await anext(pieces)
-                taken_ms = int(began_s * 1000), int(source.clock.wall_s() * 1000) + 1
+                ended_s = source.clock.wall_s()
+                taken_ms = int(began_s * 1000), int(ended_s * 1000) + 1  # Rounded outward.
                 name = f"{self.service}/{group}/{first.index}-{first.term}"
                 await store(name, _snapshot_chunks(first, pieces))
                 self._child_groups[group] = list(first.child_groups)
@@ -125,16 +126,20 @@ class ServiceBackup:
         """
         # The old cluster may have had other members.
         voters = frozenset(member.id for member in members)
-        seeds = []
+        states = []
         # A late member must not be ahead of the leader, which release 0.4 may have restored without skipping.
-        skipped = 0 if self.is_exact or any(member.is_late for member in members) else self.skipped_log_entries
+        has_late_member = any(member.is_late for member in members)
+        skipped = 0 if self.is_exact or has_late_member else self.skipped_log_entries
         for group, record in groups.items():
-            meta, state = await self.read_group_snapshot(backup, group, record, scratch)
+            meta, chunks = await self.read_group_snapshot(backup, group, record, scratch)
             term = meta.term if self.is_exact else meta.term + RESTORE_TERM_INCREMENT
-            seeds.append(BootstrapState(group, SnapshotMeta(meta.index + skipped, term, Configuration(voters)), state))
-        seeds = await self.transform_snapshots_for_restore(seeds, max(record.taken_ms[1] for record in groups.values()))
-        await self.restore_external_data(backup, members, seeds)
-        await self.bootstrap_members(members, seeds)
+            restored_meta = SnapshotMeta(meta.index + skipped, term, Configuration(voters))
+            states.append(BootstrapState(group, restored_meta, chunks))
+        intervals_ms = [record.taken_ms for record in groups.values()]
+        last_taken_ms = max(end_ms for _, end_ms in intervals_ms)
+        states = await self.transform_snapshots_for_restore(states, last_taken_ms)
+        await self.restore_external_data(backup, members, states)
+        await self.bootstrap_members(members, states)
 
     def recovery_commands(self, group: int) -> Sequence[bytes]:
         """Returns the commands that a Raft group applies first after `orrery recover`, which can lose writes."""
@@ -145,8 +150,11 @@ class ServiceBackup:
         if not await runtime.disk.exists(fixed_settings.FILE):
             # Afterwards, the log no longer shows which groups were never used.
             used, removed = await read_logs(runtime, DIRECTORY)
-            if used and not removed and (implied := self.required_settings(range(min(used), max(used) + 1))):
-                await fixed_settings.record_fixed_settings(runtime.disk, implied)
+            if used and not removed:
+                groups = range(min(used), max(used) + 1)
+                implied_settings = self.required_settings(groups)
+                if implied_settings:
+                    await fixed_settings.record_fixed_settings(runtime.disk, implied_settings)
         await force_single_voter(runtime, DIRECTORY, member, self.recovery_entries)
 
     def recovery_entries(self, group: int, term: int) -> list[bytes]:

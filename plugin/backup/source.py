@@ -59,21 +59,21 @@ class PeerClient:
         if not self.members:
             raise OperatorError(f"no process of {self.service} responds: all are stopped")
 
-        async def query_member(member: PeerReplicaHost) -> tuple[int, list[int]]:
-            answer = await SnapshotsStub(member.channel).Groups(pb.GroupsRequest(), timeout=RPC_TIMEOUT_S)
-            return len(answer.leads), list(answer.groups)
+        async def query_member(member: PeerReplicaHost) -> pb.GroupsAnswer:
+            return await SnapshotsStub(member.channel).Groups(pb.GroupsRequest(), timeout=RPC_TIMEOUT_S)
 
-        answers = await asyncio.gather(*map(query_member, self.members), return_exceptions=True)
-        led = {
-            member.node: answer[0]
-            for member, answer in zip(self.members, answers, strict=True)
-            if not isinstance(answer, BaseException)
-        }
-        if not led:
-            reason = _describe_error(self.members[0], answers[0])
+        responses = await asyncio.gather(*map(query_member, self.members), return_exceptions=True)
+        groups: set[int] = set()
+        led_count_by_node: dict[str, int] = {}
+        for member, response in zip(self.members, responses, strict=True):
+            if not isinstance(response, BaseException):
+                groups.update(response.groups)
+                led_count_by_node[member.node] = len(response.leads)
+        if not led_count_by_node:
+            reason = _describe_error(self.members[0], responses[0])
             raise OperatorError(f"no process of {self.service} responds: {reason}{missing_key_hint(self.net)}")
-        self.members.sort(key=lambda member: led.get(member.node, sys.maxsize))
-        return sorted({group for answer in answers if not isinstance(answer, BaseException) for group in answer[1]})
+        self.members.sort(key=lambda member: led_count_by_node.get(member.node, sys.maxsize))
+        return sorted(groups)
 
     async def call_any_member(self, ask: Callable[[PeerReplicaHost], Awaitable[ResultT]], wait_s: float = 0) -> ResultT:
         """Calls `ask` on members in turn until one succeeds, retrying only gRPC errors. Raises OperatorError.
@@ -117,5 +117,7 @@ def missing_key_hint(net: Net) -> str:
 
 
 def _describe_error(member: PeerReplicaHost, error: object) -> str:
-    detail = error.details() or error.code().name if isinstance(error, grpc.aio.AioRpcError) else error
+    detail = error
+    if isinstance(error, grpc.aio.AioRpcError):
+        detail = error.details() or error.code().name
     return f"{member.node} at {member.address}: {detail}"

@@ -48,12 +48,14 @@ class RestoreCheck(ABC):
         """The original cluster, and during `verify` the restored one."""
         self.name = f"{site.run}-backup".lower()
         self.acknowledged = 0
+        """The number of acknowledged writes, which is also the number of the next write."""
         self.required = 0
         """The number of writes that were acknowledged before the backup began."""
         self.stopping = False
         self.histories = HistoryCollection(self._now_ns)
         """The histories of additional clients, which `verify` checks as of the backup."""
-        self._began_ns = self._ended_ns = 0
+        self._began_ns = 0
+        self._ended_ns = 0
         self._received: set[bytes] = set()
 
     async def prepare(self) -> None:  # noqa: B027 - some need nothing
@@ -65,7 +67,7 @@ class RestoreCheck(ABC):
 
     @abstractmethod
     async def find_problem(self) -> str:
-        """Returns what the restored cluster lacks, or an empty string. It is repeated until effects have had time."""
+        """Describes the data that the restored cluster lacks, or returns "". It is repeated for up to EFFECTS_S_MAX."""
 
     async def clean_up(self) -> None:  # noqa: B027 - some leave nothing
         """Removes this workload's resources from the original cluster."""
@@ -104,9 +106,12 @@ class RestoreCheck(ABC):
             self.site = original
         for subject in self.histories.subjects.values():
             history = history_after_restore(subject.history(), self._began_ns, self._ended_ns, restored_ns)
-            found = check_history(subject.models[0], history, CHECK_LIMITS)
-            if found.answer != "yes":
-                return found.answer, "; ".join([found.summary, *(each.text for each in found.anomalies[:1])])
+            verdict = check_history(subject.models[0], history, CHECK_LIMITS)
+            if verdict.answer != "yes":
+                summary = verdict.summary
+                if verdict.anomalies:
+                    summary += f"; {verdict.anomalies[0].text}"
+                return verdict.answer, summary
         return "yes", f"the {self.required} writes before the backup are restored, and restored data has its effects"
 
     async def retry(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT:

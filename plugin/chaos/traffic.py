@@ -88,7 +88,8 @@ class OperationHistoryFile(HistoryRecorder):
         self._file.close()
 
     def longest_write_gap_s(self, since_ns: int, until_ns: int) -> float:
-        times = [since_ns, *(each for each in self.acknowledged_ns if since_ns < each < until_ns), until_ns]
+        acknowledged_ns = [time_ns for time_ns in self.acknowledged_ns if since_ns < time_ns < until_ns]
+        times = [since_ns, *acknowledged_ns, until_ns]
         return max(after - before for before, after in pairwise(times)) / 1e9
 
 

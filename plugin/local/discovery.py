@@ -67,7 +67,8 @@ def locate(start: Path | None = None) -> Location:
                 break
         elif not has_left_repository and _has_cluster_for_subdirectories(directory):
             return Location(ParentCluster(data_dir), None, foreign)
-        has_left_repository |= os.path.lexists(directory / ".git")
+        if os.path.lexists(directory / ".git"):
+            has_left_repository = True
     return Location(DATA_DIR, None, foreign)
 
 
@@ -79,7 +80,9 @@ def is_project_file(file: Path) -> bool:
     from runtime.toml import parse_toml
 
     with suppress(OSError, ValueError):
-        return not is_node_configuration(parse_toml(decode_text(read_bytes_blocking(str(file), PROJECT_BYTES_MAX), "")))
+        content = read_bytes_blocking(str(file), PROJECT_BYTES_MAX)
+        document = parse_toml(decode_text(content, ""))
+        return not is_node_configuration(document)
     return True
 
 
@@ -103,4 +106,7 @@ def _has_cluster_for_subdirectories(directory: Path) -> bool:
     if not (_is_own(directory / DATA_DIR) and _is_own(directory / DATA_DIR / "state.json")):
         return False
     home = Path(os.path.expanduser("~")).resolve()  # noqa: PTH111 - it never raises
-    return not home.is_relative_to(directory) and not directory.stat().st_mode & stat.S_ISVTX
+    if home.is_relative_to(directory):
+        return False
+    has_sticky_bit = directory.stat().st_mode & stat.S_ISVTX
+    return not has_sticky_bit

@@ -47,8 +47,8 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
     variables = {} if certificate is None else dict(zip(CERTIFICATE_VARIABLES, certificate, strict=True))
     for service in state.services:
         nodes = [node for node in cluster_nodes(state) if node.service.name == service]
-        one = node_with_stable_addresses(directory, state, nodes)
-        standard = standard_endpoints(directory, state, nodes)
+        stable_node = node_with_stable_addresses(directory, state, nodes)
+        standard_addresses = standard_endpoints(directory, state, nodes)
         for variable in SERVICES[service].environment:
             if not (variable.endpoint or variable.value or variable.file):
                 continue
@@ -58,9 +58,11 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
                 if certificate is not None:
                     variables[variable.name] = getattr(certificate, variable.file)
                 continue
-            named = nodes if variable.takes_all else [one]
-            value = variable.value or standard.get(variable.endpoint)
-            variables[variable.name] = str(value or ",".join(node.endpoints[variable.endpoint] for node in named))
+            value = variable.value or standard_addresses.get(variable.endpoint)
+            if not value:
+                listed_nodes = nodes if variable.takes_all else [stable_node]
+                value = ",".join(node.endpoints[variable.endpoint] for node in listed_nodes)
+            variables[variable.name] = str(value)
     if "AWS_ACCESS_KEY_ID" in variables:
         key_ids = root_access_keys(state)
         if len(key_ids) == 1:
@@ -110,7 +112,8 @@ def secret_env_variables(directory: ClusterDirectory, state: ClusterState) -> di
 
 def chosen_value(state: ClusterState, setting: str) -> str:
     """Returns the value that `--set` has given a setting directly or in a file, or an empty string."""
-    settings = state.settings.get(setting.partition(".")[0], {})
+    service, _, _ = setting.partition(".")
+    settings = state.settings.get(service, {})
     if file := settings.get(f"{setting}_file"):
         with suppress(ValueFileError):  # The service reports the error when it starts.
             return str(read_value_file(f"{setting}_file", str(file), as_list=False))

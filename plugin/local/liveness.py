@@ -8,6 +8,10 @@ from pathlib import Path
 
 _PROC = Path("/proc")
 _IS_LINUX: bool = (_PROC / "self/stat").exists()
+# Indexes into the fields that follow the name in /proc/PID/stat. proc_pid_stat(5) numbers them 3, 20 and 22.
+_STATE_FIELD = 0
+_THREAD_COUNT_FIELD = 17
+_START_TICKS_FIELD = 19
 
 
 @cache
@@ -29,7 +33,8 @@ def process_start_time(pid: int) -> str | None:
 
 def is_process_suspended(pid: int) -> bool:
     """Returns whether the process is stopped by a signal."""
-    return _read_state_and_start_time(pid)[0] == "T"
+    state, _ = _read_state_and_start_time(pid)
+    return state == "T"
 
 
 def is_process_of_root(pid: int | None, directory: Path) -> bool:
@@ -50,18 +55,21 @@ def _read_state_and_start_time(pid: int) -> tuple[str, str]:
     """Returns a process's state letter, as in ps(1), and its start time. Both are empty if it does not exist."""
     if _IS_LINUX:
         try:
-            fields = (_PROC / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()
+            stat = (_PROC / str(pid) / "stat").read_bytes()
         except OSError:
             return "", ""
-        # proc_pid_stat(5): after the name come the state (field 3) and, 19 further, the start in clock ticks.
-        # Z is only the main thread's state. Until the others (field 20) have exited, the process holds its sockets.
-        state = "R" if fields[0] == b"Z" and int(fields[17]) > 1 else fields[0].decode()
-        return state, f"{_boot_id_prefix()}:{fields[19].decode()}"
+        _, _, after_name = stat.rpartition(b")")
+        fields = after_name.split()
+        state = fields[_STATE_FIELD].decode()
+        # Z is only the main thread's state. Until the other threads have exited, the process holds its sockets.
+        if state == "Z" and int(fields[_THREAD_COUNT_FIELD]) > 1:
+            state = "R"
+        return state, f"{_boot_id_prefix()}:{fields[_START_TICKS_FIELD].decode()}"
     # The start time identifies the process, so its text must not depend on the caller's time zone or language.
     command = ["ps", "-o", "stat=,lstart=", "-p", str(pid)]
     environment = os.environ | {"TZ": "UTC", "LC_ALL": "C"}
-    found = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    state, _, started = found.stdout.strip().partition(" ")
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    state, _, started = result.stdout.strip().partition(" ")
     return state[:1], started.strip()
 
 

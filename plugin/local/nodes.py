@@ -25,11 +25,11 @@ AWS_SERVICES = ("objects", "broker", "documents", "scheduler", "notifications")
 
 def resolve_node(state: ClusterState, name: str) -> Node:
     """Returns a node with its addresses. Raises OperatorError, which lists the known nodes, for an unknown name."""
-    known = state.nodes.get(name)
-    if known is None:
+    node_state = state.nodes.get(name)
+    if node_state is None:
         raise OperatorError(f"there is no node {name!r}; there are: {', '.join(state.nodes)}", code=2)
     node = replace(
-        Node.on_shared_host(name, known.service, state.host, state.port_base, state.certificates),
+        Node.on_shared_host(name, node_state.service, state.host, state.port_base, state.certificates),
         member_id=state.member_ids.get(name, ""),
         users_keys_file=state.users_keys_file,
     )
@@ -48,7 +48,9 @@ def cluster_nodes(state: ClusterState) -> list[Node]:
 
 def console_address(state: ClusterState) -> Address:
     """Returns the console's address. It uses another port if a node of an older release has the default port."""
-    offset = CONSOLE_PORT + PORTS_PER_NODE - 1 if CONSOLE_PORT in state.first_ports.values() else CONSOLE_PORT
+    offset = CONSOLE_PORT
+    if CONSOLE_PORT in state.first_ports.values():
+        offset += PORTS_PER_NODE - 1
     return join_address(state.host, state.port_base + offset)
 
 
@@ -109,12 +111,11 @@ def standard_ports(state: ClusterState, service: str) -> list[StandardPort]:
     declared = SERVICES[service].standard_ports
     if service == aws_service(state):
         declared += (StandardPort(AWS_PORT_NAME, SERVICES[service].aws_endpoint, AWS_PORT),)
-    return [
-        replace(each, number=number)
-        for each in declared
-        for number in state.ports.get(each.name, [each.number])
-        if number
-    ]
+    ports = []
+    for port in declared:
+        numbers = state.ports.get(port.name, [port.number])
+        ports += [replace(port, number=number) for number in numbers if number]
+    return ports
 
 
 def is_port_held_by_cluster(directory: ClusterDirectory, state: ClusterState, port: int) -> bool:
@@ -136,7 +137,7 @@ def _served_standard_ports(
 ) -> list[StandardPort]:
     ports = standard_ports(state, nodes[0].service.name)
     if ports and _running_nodes(state, nodes):
-        return [each for each in ports if is_port_held_by_cluster(directory, state, each.number)]
+        return [port for port in ports if is_port_held_by_cluster(directory, state, port.number)]
     return ports
 
 
@@ -152,21 +153,24 @@ def node_with_stable_addresses(directory: ClusterDirectory, state: ClusterState,
     served = {
         name: port for name, port in shared.items() if not running or is_port_held_by_cluster(directory, state, port)
     }
-    return with_standard_ports(
-        replace(node, ports=node.ports | served), _served_standard_ports(directory, state, nodes)
-    )
+    node = replace(node, ports=node.ports | served)
+    return with_standard_ports(node, _served_standard_ports(directory, state, nodes))
 
 
 def with_standard_ports(node: Node, ports: Sequence[StandardPort]) -> Node:
     """Returns a copy of a node in which each port is replaced by the first of `ports` that it serves."""
-    numbers = {node.service.port_of_endpoint(each.endpoint): each.number for each in reversed(ports)}
+    numbers = {node.service.port_of_endpoint(port.endpoint): port.number for port in reversed(ports)}
     return replace(node, ports=node.ports | numbers)
 
 
 def standard_endpoints(directory: ClusterDirectory, state: ClusterState, nodes: Sequence[Node]) -> dict[str, Address]:
     """Returns the addresses of the standard ports that a service's nodes serve, by endpoint."""
-    ports = reversed(_served_standard_ports(directory, state, nodes))
-    return {each.endpoint: with_standard_ports(nodes[0], [each]).endpoints[each.endpoint] for each in ports}
+    addresses = {}
+    # In reverse order, so that the first port of an endpoint takes precedence.
+    for port in reversed(_served_standard_ports(directory, state, nodes)):
+        node = with_standard_ports(nodes[0], [port])
+        addresses[port.endpoint] = node.endpoints[port.endpoint]
+    return addresses
 
 
 def aws_endpoint(directory: ClusterDirectory, state: ClusterState) -> Address | None:
@@ -174,7 +178,7 @@ def aws_endpoint(directory: ClusterDirectory, state: ClusterState) -> Address | 
     if (service := aws_service(state)) is None:
         return None
     nodes = [node for node in cluster_nodes(state) if node.service.name == service]
-    ports = [each for each in _served_standard_ports(directory, state, nodes) if each.name == AWS_PORT_NAME]
+    ports = [port for port in _served_standard_ports(directory, state, nodes) if port.name == AWS_PORT_NAME]
     node = with_standard_ports(node_with_stable_addresses(directory, state, nodes), ports)
     return node.endpoints[node.service.aws_endpoint]
 

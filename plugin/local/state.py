@@ -160,7 +160,7 @@ class ClusterDirectory:
             nodes = {name: NodeState(**node) for name, node in document.pop("nodes").items()}
             cuts = [(source, target) for source, target in document.pop("cuts", [])]
             document.setdefault("first_ports", {name: port for name, port in MOVED_NODES.items() if name in nodes})
-            known = {each.name for each in fields(ClusterState)}
+            known = {state_field.name for state_field in fields(ClusterState)}
             unknown = {name: document.pop(name) for name in document.keys() - known}
             state = ClusterState(**document, nodes=nodes, cuts=cuts, unknown=unknown)
         except (FileNotFoundError, NotADirectoryError):
@@ -172,6 +172,7 @@ class ClusterDirectory:
                 f"{self.state_file} cannot be parsed: {error}\n"
                 "Stop the processes that run from it by hand, then remove the file; the nodes' data is not in it."
             ) from error
+        # Without its start time, a process of the original directory does not count as running.
         foreign = self._foreign_processes()
         if [state.console_pid, state.console_start] in foreign:
             state.console_start = ""
@@ -195,10 +196,8 @@ class ClusterDirectory:
 
     def claim_processes(self, state: ClusterState) -> None:
         """Records that the processes of `state`, which must have been saved, belong to this directory."""
-        processes = [
-            (state.console_pid, state.console_start),
-            *((each.pid, each.start) for each in state.nodes.values()),
-        ]
+        processes = [(state.console_pid, state.console_start)]
+        processes += [(node.pid, node.start) for node in state.nodes.values()]
         with suppress(OSError):  # A cluster must start on a full disk.
             owner = {"inode": self.root.stat().st_ino, "path": str(self.root.resolve()), "processes": processes}
             write_atomically(self.owner_file, json.dumps(owner))
@@ -222,7 +221,7 @@ class ClusterDirectory:
         if state.ports is None:
             del document["ports"]
         document["first_ports"] = {name: port for name, port in state.first_ports.items() if name in state.nodes}
-        if not MOVED_NODES.keys() & state.nodes:
+        if not any(name in state.nodes for name in MOVED_NODES):
             del document["first_ports"]
         document |= state.unknown
         write_atomically(self.state_file, json.dumps(document, indent=2) + "\n")
@@ -305,7 +304,8 @@ def write_atomically(path: Path, content: str | bytes) -> None:
             sync_file(file.fileno())
             if os.geteuid() == 0:  # Root can stop a cluster whose files belong to another user.
                 with suppress(OSError):
-                    os.fchown(file.fileno(), (old := path.stat()).st_uid, old.st_gid)
+                    old_status = path.stat()
+                    os.fchown(file.fileno(), old_status.st_uid, old_status.st_gid)
         Path(temporary).replace(path)
     except BaseException:
         Path(temporary).unlink(missing_ok=True)
