@@ -64,7 +64,10 @@ def load(
             raise ConfigError("", file, str(error)) from error
         _validate_section(config, values, "", file, strict=True)
     for name in sorted(environ):
-        if name.startswith(PREFIX) and not (name in reserved and _is_unknown_key(config, name)):
+        if not name.startswith(PREFIX):
+            continue
+        is_for_other_program = name in reserved and _is_unknown_key(config, name)
+        if not is_for_other_program:
             _apply_env_override(config, values, name, environ[name])
     try:
         return msgspec.convert(values, config)
@@ -91,8 +94,10 @@ def prepare(config: type[msgspec.Struct]) -> None:
     """Evaluates and caches the annotations of a configuration and its sections, as the first `load` would."""
     msgspec.msgpack.Decoder(config)  # msgspec keeps its own result in the class.
     section_fields(config)
-    for section in filter(None, map(_as_section, _type_hints(config).values())):
-        prepare(section)
+    for kind in _type_hints(config).values():
+        section = _as_section(kind)
+        if section is not None:
+            prepare(section)
 
 
 def iter_values(config: msgspec.Struct, prefix: str = "") -> Iterator[tuple[str, Any, Any]]:
@@ -134,23 +139,29 @@ def _describe_section(defaults: msgspec.Struct, prefix: str) -> Iterator[Setting
             continue
         if kind is Retired:
             continue
-        unit = _UNIT.search(field.name) if not isinstance(default, str | bool) else None
-        description = descriptions.get(field.name, "")
+        unit_match = None if isinstance(default, str | bool) else _UNIT.search(field.name)
         yield Setting(
-            key, _env_variable_name(key.split(".")), _describe_type(kind), unit[1] if unit else "", default, description
+            key=key,
+            variable=_env_variable_name(key.split(".")),
+            type=_describe_type(kind),
+            unit=unit_match[1] if unit_match else "",
+            default=default,
+            description=descriptions.get(field.name, ""),
         )
 
 
 def _field_docstrings(config: type[msgspec.Struct]) -> dict[str, str]:
     """Returns the field docstrings by field name. Python discards them, so they are parsed from the source."""
-    found: dict[str, str] = {}
+    docstrings: dict[str, str] = {}
     for base in reversed(config.__mro__):
         if issubclass(base, msgspec.Struct) and base is not msgspec.Struct:
-            for field, below in pairwise(ast.parse(inspect.getsource(base)).body[0].body):  # type: ignore[attr-defined]
+            module = ast.parse(inspect.getsource(base))
+            statements = module.body[0].body  # type: ignore[attr-defined]
+            for field, below in pairwise(statements):
                 match field, below:
                     case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(text))):
-                        found[name] = " ".join(text.split())
-    return found
+                        docstrings[name] = " ".join(text.split())
+    return docstrings
 
 
 def _validate_section(
@@ -180,10 +191,11 @@ def _is_unknown_key(config: type[msgspec.Struct], name: str) -> bool:
 def _apply_env_override(config: type[msgspec.Struct], values: dict[str, Any], name: str, text: str) -> None:
     names = name[len(PREFIX) :].lower().split("__")
     value = _parse_value(config, names, text, f"environment {name}", _env_variable_name, "a double underscore")
-    at = values
-    for section in names[:-1]:
-        at = at.setdefault(section, {})
-    at[names[-1]] = value
+    *sections, key = names
+    table = values
+    for section in sections:
+        table = table.setdefault(section, {})
+    table[key] = value
 
 
 def _parse_value(
@@ -207,19 +219,29 @@ def _parse_value(
     if _as_section(kind) is not None:
         raise ConfigError(key, source, f"is a section; append one of its keys after {separator}")
     value: object = text
-    if _is_list(kind) or _is_dict_type(kind):
-        value = items = _parse_items(text, kind)
-        if _is_dict_type(kind):
-            if malformed := next((item for item in items if "=" not in item), None):
-                raise ConfigError(key, source, f"{malformed!r} is not a pair as in a=1,b=2")
-            value = {name.strip(): each.strip() for name, _, each in (item.partition("=") for item in items)}
+    if _is_list(kind):
+        value = _parse_items(text, kind)
+    elif _is_dict_type(kind):
+        value = _parse_pairs(_parse_items(text, kind), key, source)
     try:
         return msgspec.to_builtins(msgspec.convert(value, kind, strict=False))
     except msgspec.ValidationError as error:
-        choices = (
-            ", ".join(str(choice) for choice in get_args(_strip_annotated(kind))) if _is_literal_type(kind) else ""
-        )
-        raise ConfigError(key, source, f"{error}; there are: {choices}" if choices else str(error)) from error
+        reason = str(error)
+        if _is_literal_type(kind):
+            choices = ", ".join(str(choice) for choice in get_args(_strip_annotated(kind)))
+            reason += f"; there are: {choices}"
+        raise ConfigError(key, source, reason) from error
+
+
+def _parse_pairs(items: Sequence[str], key: str, source: str) -> dict[str, str]:
+    """Parses items of the form `name=value`. Raises ConfigError."""
+    pairs = {}
+    for item in items:
+        name, separator, value = item.partition("=")
+        if not separator:
+            raise ConfigError(key, source, f"{item!r} is not a pair as in a=1,b=2")
+        pairs[name.strip()] = value.strip()
+    return pairs
 
 
 def _parse_items(text: str, kind: Any) -> list[str]:
@@ -272,9 +294,15 @@ def _describe_type(kind: Any) -> str:
     if _is_list(kind):
         return f"list of {_describe_type(get_args(bare)[0])}"
     if _is_dict_type(kind):
-        return f"table of {_describe_type(get_args(bare)[1])}, as in a=1,b=2"
-    bounds = [(sign, getattr(constraint, name)) for constraint in _constraints(kind) for sign, name in _BOUNDS]
-    return ", ".join([_TYPES[bare], *(f"{sign} {bound}" for sign, bound in bounds if bound is not None)])
+        _, value_type = get_args(bare)
+        return f"table of {_describe_type(value_type)}, as in a=1,b=2"
+    parts = [_TYPES[bare]]
+    for constraint in _constraints(kind):
+        for sign, name in _BOUNDS:
+            bound = getattr(constraint, name)
+            if bound is not None:
+                parts.append(f"{sign} {bound}")
+    return ", ".join(parts)
 
 
 def _env_variable_name(path: Sequence[str]) -> str:

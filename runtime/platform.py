@@ -91,8 +91,9 @@ def is_in_page_cache(descriptor: int, length: int, offset: int) -> bool:
     if no_wait is None:
         return False
     probe = bytearray(1)
+    last = offset + length - 1
     try:
-        for position in (*range(offset, offset + length - 1, CACHE_PROBE_BYTES), offset + length - 1):
+        for position in (*range(offset, last, CACHE_PROBE_BYTES), last):
             os.preadv(descriptor, [probe], position, no_wait)
     except (OSError, AttributeError, NotImplementedError):
         return False
@@ -131,7 +132,8 @@ def may_be_open_elsewhere(descriptor: int) -> bool:
 
 def limit_unsent_bytes(set_option: Callable[[int, int, int], None], bytes_max: int) -> None:
     """Limits the unsent bytes that the kernel buffers for a socket, if it can. `set_option` is its `setsockopt`."""
-    option = getattr(socket, "TCP_NOTSENT_LOWAT", _LINUX_TCP_NOTSENT_LOWAT if sys.platform == "linux" else None)
+    fallback = _LINUX_TCP_NOTSENT_LOWAT if sys.platform == "linux" else None
+    option = getattr(socket, "TCP_NOTSENT_LOWAT", fallback)
     if option is not None:
         with suppress(OSError):
             set_option(socket.IPPROTO_TCP, option, bytes_max)

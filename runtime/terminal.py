@@ -42,8 +42,9 @@ def escape_unprintable(text: str, keeps: str = "") -> str:
     bidirectional formatting characters become Python escapes, except those in `keeps`.
     """
 
-    def escape(found: re.Match[str]) -> str:
-        return found[0] if found[0] in keeps else repr(found[0])[1:-1]
+    def escape(match: re.Match[str]) -> str:
+        character = match[0]
+        return character if character in keeps else repr(character).strip("'")
 
     return _CONTROL_CHARACTERS.sub(escape, text) if _CONTROL_CHARACTERS.search(text) else text
 
@@ -58,7 +59,8 @@ def format_table(header: Sequence[str], rows: Sequence[Sequence[str]], stream: T
         for cell, width in zip(row, widths, strict=True):
             colour = "dim" if head else STATE_COLOURS.get(cell)
             padding = " " * (width - len(cell))
-            cells.append((colourize(cell, colour, stream) if colour else cell) + padding)
+            text = colourize(cell, colour, stream) if colour else cell
+            cells.append(text + padding)
         return "  ".join(cells).rstrip()
 
     return "\n".join([format_row(header, head=True), *(format_row(row) for row in rows)])
@@ -69,13 +71,9 @@ def print_rows(rows: Sequence[Mapping[str, object]], *, as_json: bool, heads: Se
     if as_json:
         print(json.dumps(rows))
     elif rows or heads:
-        print(
-            format_table(
-                heads or [name.upper() for name in rows[0]],
-                [[*map(_format_cell, row.values())] for row in rows],
-                sys.stdout,
-            )
-        )
+        header = heads or [name.upper() for name in rows[0]]
+        cells = [[_format_cell(value) for value in row.values()] for row in rows]
+        print(format_table(header, cells, sys.stdout))
 
 
 def _format_cell(value: object) -> str:
@@ -102,7 +100,8 @@ class Progress:
         if has_colour(self._stream):
             # Truncate, because a wrapped line would break the cursor movement.
             available = shutil.get_terminal_size().columns - self._width - 3
-            text = text if len(text) <= available else text[: max(0, available - 1)] + "…"
+            if len(text) > available:
+                text = text[: max(0, available - 1)] + "…"
         shown = colourize(text, colour, self._stream) if colour else text
         if self._lines[name] == shown:
             return
@@ -111,7 +110,7 @@ class Progress:
             print(f"{name:<{self._width}}  {text}", file=self._stream, flush=True)
             return
         if self._drawn:
-            self._stream.write(f"\x1b[{len(self._lines)}A")
+            self._stream.write(f"\x1b[{len(self._lines)}A")  # Moves the cursor up to the first line.
         for other, line in self._lines.items():
             self._stream.write(f"\x1b[2K{other:<{self._width}}  {line}\n")
         self._stream.flush()
@@ -127,10 +126,10 @@ def print_error(message: str) -> None:
     )
 
 
-def report_unreadable_input(name: str, problem: str, /, *, as_json: bool, **told: object) -> int:
-    """Prints that `name` is unreadable and returns exit code 2. `told` holds extra fields for JSON output."""
+def report_unreadable_input(name: str, problem: str, /, *, as_json: bool, **fields: object) -> int:
+    """Prints that `name` is unreadable and returns exit code 2. `fields` holds extra fields for JSON output."""
     if as_json:
-        print(json.dumps({**told, "error": problem}))
+        print(json.dumps({**fields, "error": problem}))
     else:
         print(f"orrery: {name}: {problem}", file=sys.stderr)
     return 2

@@ -9,13 +9,13 @@ KeyPath = tuple[str | int, ...]
 """The keys and array indexes that lead to a value."""
 
 _TOKEN = re.compile(
-    r'"""(?>[^"\\]|\\.|"(?!""))*+"{0,5}'
-    r"|'''(?>[^']|'(?!''))*+'{0,5}"
-    r'|"(?>[^"\\\n]|\\.)*+"?'
-    r"|'[^'\n]*+'?"
-    r"|#[^\n]*+"
-    r"|[\[\]{}=,.\n]"
-    r"""|[^\s\[\]{}=,.#"']++""",
+    r'"""(?>[^"\\]|\\.|"(?!""))*+"{0,5}'  # A multi-line basic string.
+    r"|'''(?>[^']|'(?!''))*+'{0,5}"  # A multi-line literal string.
+    r'|"(?>[^"\\\n]|\\.)*+"?'  # A basic string.
+    r"|'[^'\n]*+'?"  # A literal string.
+    r"|#[^\n]*+"  # A comment.
+    r"|[\[\]{}=,.\n]"  # Punctuation, or the end of a line.
+    r"""|[^\s\[\]{}=,.#"']++""",  # A bare key, or a part of an unquoted value.
     re.DOTALL,
 )
 
@@ -40,8 +40,10 @@ class _Scanner:
         self.lines: dict[KeyPath, int] = {}
         self._tokens = _tokens(text)
         self._current = "\n"
+        """The current token, or an empty string at the end of the document."""
         self._line = 1
         self._array_lengths = Counter[KeyPath]()
+        """The number of elements so far in each array of tables. A key inside one refers to its last element."""
 
     def _advance(self) -> None:
         self._current, self._line = next(self._tokens, ("", self._line))
@@ -81,7 +83,8 @@ class _Scanner:
             if path in self._array_lengths:
                 path = (*path, self._array_lengths[path] - 1)
             is_quoted = self._current[0] in "\"'"
-            path = (*path, tomllib.loads(f"key = {self._current}")["key"] if is_quoted else self._current)
+            key = tomllib.loads(f"key = {self._current}")["key"] if is_quoted else self._current
+            path = (*path, key)
             self.lines.setdefault(path, self._line)
             self._advance()
             separator = self._current

@@ -24,6 +24,7 @@ class WaitForSpaceDisk:
 
     def __init__(self, disk: Disk) -> None:
         self.waiting = 0
+        """The number of operations that are waiting for space."""
         self.on_full: Callable[[], None] = lambda: None
         """A callback that runs when the disk becomes full and the first write starts waiting for space."""
         self._disk = disk
@@ -43,9 +44,8 @@ class WaitForSpaceDisk:
         self.lock = disk.lock
 
     async def open(self, path: str, *, create: bool = False, private: bool = False) -> File:
-        return _WaitForSpaceFile(
-            self, await self.retry_while_full(partial(self._disk.open, path, create=create, private=private))
-        )
+        file = await self.retry_while_full(partial(self._disk.open, path, create=create, private=private))
+        return _WaitForSpaceFile(self, file)
 
     def open_blocking(self, path: str) -> File:
         return _WaitForSpaceFile(self, self._disk.open_blocking(path))

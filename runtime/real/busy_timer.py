@@ -28,6 +28,7 @@ class _CpuTimer:
         self.listeners: list[Callable[[], None]] = []
         self._lock = threading.RLock()
         self._handled_cpu_s = 0.0
+        """The process's CPU time when the signal handler last ran. A change shows the watchdog that it has run."""
         self._is_handling = False
         self._stop = threading.Event()
 
@@ -65,22 +66,24 @@ class _CpuTimer:
         self, stop: threading.Event, main_cpu_s: Callable[[], float], loop: asyncio.AbstractEventLoop | None
     ) -> None:
         asyncio._set_running_loop(loop)  # Listeners expect the event loop of the main thread.
-        handled_s = -1.0
-        since_s = 0.0
-        before_s = 0.0
+        seen_handled_cpu_s = -1.0  # Differs from every CPU time.
+        # The CPU times of the main thread: when the watchdog last saw that the handler had run, and at the last check.
+        handled_s = 0.0
+        checked_s = 0.0
         while not stop.wait(WATCHDOG_S):
             with self._lock:
                 now_s = main_cpu_s()
-                if handled_s != self._handled_cpu_s:
-                    handled_s = self._handled_cpu_s
-                    since_s = now_s
-                # The main thread has worked through a whole period without running the handler, and still works.
-                elif now_s - since_s > 2 * CPU_INTERVAL_S and now_s > before_s and not stop.is_set():
+                is_handler_overdue = now_s - handled_s > 2 * CPU_INTERVAL_S
+                is_main_thread_busy = now_s > checked_s
+                if seen_handled_cpu_s != self._handled_cpu_s:
+                    seen_handled_cpu_s = self._handled_cpu_s
+                    handled_s = now_s
+                elif is_handler_overdue and is_main_thread_busy and not stop.is_set():
                     _thread.interrupt_main(signal.SIGPROF)
                     for listener in self.listeners:
                         listener()
-                was_idle = now_s - before_s < IDLE_CPU_S
-                before_s = now_s
+                was_idle = now_s - checked_s < IDLE_CPU_S
+                checked_s = now_s
             if was_idle:
                 _sleep_for_cpu_time(IDLE_CPU_S)
 
@@ -91,7 +94,8 @@ def _sleep_for_cpu_time(seconds: float) -> None:
 
     sleep = getattr(ctypes.CDLL(None), "clock_nanosleep", None)
     if sleep is not None:
-        sleep(time.CLOCK_PROCESS_CPUTIME_ID, 0, (ctypes.c_long * 2)(0, int(seconds * 1e9)), None)
+        timespec = (ctypes.c_long * 2)(0, int(seconds * 1e9))  # Seconds and nanoseconds.
+        sleep(time.CLOCK_PROCESS_CPUTIME_ID, 0, timespec, None)
 
 
 _pulse = _CpuTimer()

@@ -44,7 +44,8 @@ class PartitionableNet:
         self.listen = net.listen
         """The wrapped network's own `listen` function. Partitions apply to its connections only after `adopt`."""
         self._file = file
-        self._seen: tuple[int, int] | None = None
+        self._file_version: tuple[int, int] | None = None
+        """The modification time and the inode of the file at the last poll, or None if it did not exist."""
         self._links = BlockedPorts()
         self._changed = asyncio.Event()
         self._is_watching = False
@@ -57,19 +58,19 @@ class PartitionableNet:
     ) -> Stream:
         """Opens a connection, waiting until the link is intact in both directions."""
         await self.wait_for_link(port)
-        made: list[tuple[asyncio.Transport, asyncio.Protocol]] = []
+        streams: list[tuple[asyncio.Transport, asyncio.Protocol]] = []
 
         def on_connected(transport: asyncio.Transport) -> None:
             connection = _PartitionableTransport(transport, port, self._closed)
             protocol = protocol_factory()
-            made.append((connection, protocol))
+            streams.append((connection, protocol))
             self._connections.add(connection)
             transport.set_protocol(protocol)
             protocol.connection_made(connection)
             connection.apply_partition(self._links)
 
         await self._net.connect(lambda: _HandoffProtocol(on_connected), host, port, **tls)
-        return made[0]
+        return streams[0]
 
     async def wait_for_link(self, port: int) -> None:
         """Waits until the link to the process with this port is intact in both directions. Raises TimeoutError."""
@@ -109,13 +110,13 @@ class PartitionableNet:
     def _poll_partition_file(self) -> None:
         asyncio.get_running_loop().call_later(aligned_delay_s(POLL_INTERVAL_S), self._poll_partition_file)
         try:
-            found = os.stat(self._file)
-            seen = found.st_mtime_ns, found.st_ino
+            status = os.stat(self._file)
+            version = status.st_mtime_ns, status.st_ino
         except FileNotFoundError:
-            seen = None
-        if seen == self._seen:
+            version = None
+        if version == self._file_version:
             return
-        self._seen = seen
+        self._file_version = version
         self._links = read_partition_file(self._file)
         for connection in (*self._connections, *self._closed):
             connection.apply_partition(self._links)
@@ -155,18 +156,22 @@ class _PartitionableTransport(asyncio.Transport):
         self._port = port
         self._closed = closed
         self._links = BlockedPorts()
-        self._held: list[bytes] = []
+        self._buffered: list[bytes] = []
         self._has_paused_writer = False
         self._wants_to_read = True
-        self._end: Callable[[], None] | None = None
+        """Whether the protocol wants to read. It is only current while incoming traffic is dropped."""
+        self._deferred_close: Callable[[], None] | None = None
         """The deferred `close` or `abort`, called when the link heals. None while the connection is open."""
         self._bind_wrapped_transport_methods(_STREAM_METHODS)
 
     def _bind_wrapped_transport_methods(self, names: Iterable[str]) -> None:
-        self.__dict__.update((name, getattr(self._transport, name)) for name in names if hasattr(self._transport, name))
+        for name in names:
+            if hasattr(self._transport, name):
+                self.__dict__[name] = getattr(self._transport, name)
 
     def apply_partition(self, links: BlockedPorts) -> None:
-        was_unreached, was_unheard = (self._port in each for each in (self._links.unreached, self._links.unheard))
+        was_unreached = self._port in self._links.unreached
+        was_unheard = self._port in self._links.unheard
         unreached = self._port in links.unreached
         unheard = self._port in links.unheard
         self._links = links
@@ -174,7 +179,7 @@ class _PartitionableTransport(asyncio.Transport):
             return
         transport = self._transport
         if transport.is_closing():
-            self._held.clear()
+            self._buffered.clear()
             self._closed.discard(self)
             self._bind_wrapped_transport_methods(_STREAM_METHODS)
             return
@@ -185,33 +190,35 @@ class _PartitionableTransport(asyncio.Transport):
         if was_unheard and not unheard and self._wants_to_read:
             transport.resume_reading()
         self._bind_wrapped_transport_methods(_STREAM_METHODS)
-        intercepted = ["close", "abort", "is_closing"] if unreached or unheard else []
-        intercepted += (
-            ["write", "writelines", "write_eof", "can_write_eof", "get_write_buffer_size"] if unreached else []
-        )
-        intercepted += ["pause_reading", "resume_reading", "is_reading"] if unheard else []
+        intercepted = []
+        if unreached or unheard:
+            intercepted += ["close", "abort", "is_closing"]
+        if unreached:
+            intercepted += ["write", "writelines", "write_eof", "can_write_eof", "get_write_buffer_size"]
+        if unheard:
+            intercepted += ["pause_reading", "resume_reading", "is_reading"]
         for name in intercepted:
             self.__dict__.pop(name, None)
         # This comes last, because the protocol may write as soon as it is resumed.
         if was_unreached and not unreached:
             self._flush_buffered()
-        if not unreached and not unheard and self._end is not None:
+        if not unreached and not unheard and self._deferred_close is not None:
             self._closed.discard(self)
-            self._end()
+            self._deferred_close()
 
     def _flush_buffered(self) -> None:
-        held, self._held = self._held, []
-        if held:
-            self._transport.writelines(held)
+        buffered, self._buffered = self._buffered, []
+        if buffered:
+            self._transport.writelines(buffered)
         if self._has_paused_writer:
             self._has_paused_writer = False
             cast(asyncio.Protocol, self._transport.get_protocol()).resume_writing()
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Buffers data while the link is cut, as the kernel does while it retransmits."""
-        if self._end is not None:
+        if self._deferred_close is not None:
             return
-        self._held.append(bytes(data))
+        self._buffered.append(bytes(data))
         if not self._has_paused_writer and self.get_write_buffer_size() > HELD_BYTES_MAX:
             self._has_paused_writer = True
             cast(asyncio.Protocol, self._transport.get_protocol()).pause_writing()
@@ -224,7 +231,7 @@ class _PartitionableTransport(asyncio.Transport):
         return False
 
     def get_write_buffer_size(self) -> int:
-        return sum(map(len, self._held))
+        return sum(map(len, self._buffered))
 
     def pause_reading(self) -> None:
         self._wants_to_read = False
@@ -236,7 +243,7 @@ class _PartitionableTransport(asyncio.Transport):
         return self._wants_to_read
 
     def is_closing(self) -> bool:
-        return self._end is not None or self._transport.is_closing()
+        return self._deferred_close is not None or self._transport.is_closing()
 
     def close(self) -> None:
         """Closes the local end. The peer receives the buffered data and the close when the link heals."""
@@ -244,14 +251,14 @@ class _PartitionableTransport(asyncio.Transport):
 
     def abort(self) -> None:
         """Aborts the local end. The peer sees the abort when the link heals."""
-        if self._end is None:
-            self._held.clear()
+        if self._deferred_close is None:
+            self._buffered.clear()
         self._defer_close(self._transport.abort)
 
-    def _defer_close(self, end: Callable[[], None]) -> None:
+    def _defer_close(self, close: Callable[[], None]) -> None:
         if self.is_closing():
             return
-        self._end = end
+        self._deferred_close = close
         self._closed.add(self)
         protocol = self._transport.get_protocol()
         self._has_paused_writer = False

@@ -91,11 +91,14 @@ def _copy_in_chunks(parts: Sequence[bytes], offset: int, buffer: memoryview) -> 
 def _write_chunk(buffered: int, direct: int, data: memoryview, offset: int) -> None:
     """Writes whole blocks to the descriptor `direct`, and partial blocks to `buffered`."""
     while data:
-        to_boundary = -offset % BLOCK_BYTES
-        if to_boundary or len(data) < BLOCK_BYTES:
-            written = os.pwrite(buffered, data[: to_boundary or len(data)], offset)
+        bytes_to_boundary = -offset % BLOCK_BYTES
+        whole_block_bytes = len(data) - len(data) % BLOCK_BYTES
+        if bytes_to_boundary:
+            written = os.pwrite(buffered, data[:bytes_to_boundary], offset)
+        elif not whole_block_bytes:
+            written = os.pwrite(buffered, data, offset)
         else:
-            written = os.pwrite(direct, data[: len(data) - len(data) % BLOCK_BYTES], offset)
+            written = os.pwrite(direct, data[:whole_block_bytes], offset)
             if not written:  # bcachefs has rejected direct writes this way, and a retry would never end.
                 raise OSError(errno.ENOTSUP, "a direct write made no progress")
         # A short write usually means a full disk, which the next call reports as ENOSPC.

@@ -73,7 +73,9 @@ class RealDisk:
 
     async def open(self, path: str, *, create: bool = False, private: bool = False) -> "RealFile":
         full = self.resolve(path)
-        flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
+        flags = os.O_RDWR | os.O_CLOEXEC
+        if create:
+            flags |= os.O_CREAT | os.O_EXCL
         descriptor = await _run_blocking(self.writers, os.open, full, flags, 0o600 if private else 0o640)
         if create:
             self.write_behind.clear_failure(path)
@@ -116,7 +118,9 @@ class RealDisk:
 
     async def free_bytes(self, directory: str) -> int:
         status = await _run_blocking(self.readers, os.statvfs, self.resolve(directory))
-        return max(0, int(min(status.f_bavail * status.f_frsize, self.quota.remaining_bytes())))
+        available_bytes = status.f_bavail * status.f_frsize
+        allowed_bytes = min(available_bytes, self.quota.remaining_bytes())
+        return max(0, int(allowed_bytes))
 
     async def total_bytes(self, directory: str) -> int:
         status = await _run_blocking(self.readers, os.statvfs, self.resolve(directory))
@@ -124,7 +128,8 @@ class RealDisk:
 
     async def is_mounted(self, directory: str) -> bool:
         status = await _run_blocking(self.readers, os.stat, self.resolve(directory))
-        return status.st_dev != (await _run_blocking(self.readers, os.stat, self.root)).st_dev
+        root_status = await _run_blocking(self.readers, os.stat, self.root)
+        return status.st_dev != root_status.st_dev
 
     def pending_writeback_bytes(self) -> int:
         return self.write_behind.pending_bytes
@@ -169,9 +174,11 @@ class RealFile:
         # file opened, so the last user closes it.
         self._mutex = threading.Lock()
         self._users = 0
+        """The number of worker threads that are using the descriptor."""
         self._closed = False
         self._sync_mutex = threading.Lock()
         self._sync_error: OSError | None = None
+        """The first error of a sync. All later syncs fail with it."""
 
     async def pread(self, length: int, offset: int) -> bytes:
         """Reads in a thread, except for small page-cache hits, where the handoff would cost more than the read."""
@@ -189,7 +196,8 @@ class RealFile:
     async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False, cache: bool = True) -> None:
         size = sum(map(len, parts))
         self._disk.quota.charge(size)
-        direct = self._disk.direct_writer if not cache and size >= DIRECT_WRITE_BYTES_MIN else None
+        bypasses_cache = not cache and size >= DIRECT_WRITE_BYTES_MIN
+        direct = self._disk.direct_writer if bypasses_cache else None
         is_in_cache = await self._run_in_pool(self._disk.writers, self._write, direct, parts, offset, sync)
         if is_in_cache and not sync:
             self._record_unsynced_write(offset, size)
@@ -273,9 +281,8 @@ class RealFile:
         if dirty_range is not None:
             start, end = dirty_range
             write_behind = self._disk.write_behind
-            queued_bytes = write_behind.enqueue(
-                self.path, end - start, partial(self._with_descriptor, write_behind.write_back, dirty_range)
-            )
+            job = partial(self._with_descriptor, write_behind.write_back, dirty_range)
+            queued_bytes = write_behind.enqueue(self.path, end - start, job)
             self._unsynced.ranges.append((queued_bytes, start, end))
 
     def _mark_closed(self) -> bool:
@@ -300,8 +307,8 @@ class RealFile:
         finally:
             with self._mutex:
                 self._users -= 1
-                last = self._users == 0 and self._is_closed()
-            if last:
+                is_last_user = self._users == 0 and self._is_closed()
+            if is_last_user:
                 os.close(self._descriptor)
 
     def _is_closed(self) -> bool:
@@ -331,10 +338,13 @@ def _pread(descriptor: int, length: int, offset: int) -> bytes:
         return data
     # Linux returns at most 2 GiB per call, and a signal can shorten a read. Only an empty result means EOF.
     chunks = [data]
-    got = len(data)
-    while got < length and (data := os.pread(descriptor, length - got, offset + got)):
+    received_bytes = len(data)
+    while received_bytes < length:
+        data = os.pread(descriptor, length - received_bytes, offset + received_bytes)
+        if not data:
+            break
         chunks.append(data)
-        got += len(data)
+        received_bytes += len(data)
     return b"".join(chunks)
 
 
@@ -353,7 +363,9 @@ def _pwrite(descriptor: int, parts: Sequence[bytes], offset: int) -> None:
 def _rewrite(descriptor: int, start: int, end: int) -> None:
     with _keep_modification_time(descriptor):
         for offset in range(start, end, _REWRITE_BYTES_MAX):
-            _pwrite(descriptor, [_pread(descriptor, min(_REWRITE_BYTES_MAX, end - offset), offset)], offset)
+            length = min(_REWRITE_BYTES_MAX, end - offset)
+            data = _pread(descriptor, length, offset)
+            _pwrite(descriptor, [data], offset)
 
 
 def _truncate(descriptor: int, size: int) -> None:

@@ -27,9 +27,11 @@ class _Step:
     """A running step. The first pulse starts its time, so that a short step does not read the clock."""
 
     limit_s: float
-    seen_s: float | None = None
+    started_s: float | None = None
+    """The CPU time at the step's first pulse, or None before it."""
     overdue_pulses = 0
     was_interrupted = False
+    """Whether another thread has sent an interruption, which may still be pending."""
 
 
 _steps: dict[int, _Step] = {}
@@ -51,18 +53,19 @@ def run_interruptibly(step: Callable[[], ResultT], limit_s: float, error: Callab
     end after any call or iteration in Python, so it must not leave shared state incomplete at these points. Native code
     and imports are not interrupted.
     """
-    if (thread := threading.get_ident()) in _steps:
+    thread = threading.get_ident()
+    if thread in _steps:
         return step()
-    own = _Step()
-    own.limit_s = limit_s
+    running_step = _Step()
+    running_step.limit_s = limit_s
     try:
         try:
-            _steps[thread] = own
+            _steps[thread] = running_step
             return copy_context().run(step)  # An interrupted step might not reset its context variables.
         finally:
-            _finish(thread, own)
+            _finish(thread, running_step)
     except _Interrupted:
-        _finish(thread, own)  # The interruption might have ended the first call.
+        _finish(thread, running_step)  # The interruption might have ended the first call.
     raise error()
 
 
@@ -80,7 +83,7 @@ def _receive_pending_interruption(thread: int) -> None:
     """
     with suppress(_Interrupted):
         _interrupt(thread)
-        while True:
+        while True:  # The interruption ends this loop.
             pass
 
 
@@ -95,17 +98,18 @@ def interrupt_overdue_steps() -> None:
             if thread != caller and thread == threading.main_thread().ident:
                 continue  # It could be about to call other listeners.
             now_s = time.thread_time() if thread == caller else time.process_time()
-            if step.seen_s is None:
-                step.seen_s = now_s
-            if now_s - step.seen_s >= step.limit_s:
+            if step.started_s is None:
+                step.started_s = now_s
+            if now_s - step.started_s >= step.limit_s:
                 step.overdue_pulses += 1
-            if step.overdue_pulses < GRACE_PULSES or _must_finish(sys._current_frames().get(thread)):
+            if step.overdue_pulses < GRACE_PULSES:
                 continue
+            if _must_finish(sys._current_frames().get(thread)):
+                continue
+            step.overdue_pulses = 0
             if thread == caller:
-                step.overdue_pulses = 0
                 is_own_step_due = True
             else:
-                step.overdue_pulses = 0
                 step.was_interrupted = True
                 _interrupt(thread)
     if is_own_step_due:
@@ -113,6 +117,7 @@ def interrupt_overdue_steps() -> None:
 
 
 def _must_finish(frame: FrameType | None) -> bool:
+    """Returns whether the stack contains an import, or a function that is marked with `uninterrupted`."""
     while frame is not None:
         if frame.f_code in _uninterrupted or frame.f_code.co_filename.startswith("<frozen importlib"):
             return True

@@ -37,7 +37,8 @@ def unprivileged_account(name: str) -> Account:
     if os.geteuid() != 0:
         return Account(os.geteuid(), os.getegid())
     with suppress(KeyError):
-        if (entry := pwd.getpwnam(name)).pw_uid != 0:
+        entry = pwd.getpwnam(name)
+        if entry.pw_uid != 0:
             return Account(entry.pw_uid, entry.pw_gid)
     raise ValueError(f"there is no unprivileged operating system user {name!r}")
 
@@ -51,11 +52,12 @@ class Keeper:
         self.temporary_directory = ""
         """A private directory with a short path, which is removed when the keeper exits."""
         self._on_output = on_output
-        self._shared: dict[str, int] = {}
+        self._directory_descriptors: dict[str, int] = {}
         self._resources = ExitStack()
         self._process: asyncio.subprocess.Process | None = None
         self._idle = asyncio.Event()
-        self._code: int | None = None
+        self._exit_code: int | None = None
+        """The last exit code that the keeper reported; it reports 0 when it starts. None if it is not running."""
 
     async def start(self, lock_file: str, directories: Sequence[str]) -> None:
         """Starts the keeper, which locks `lock_file` until all commands have ended. Raises OSError.
@@ -64,21 +66,26 @@ class Keeper:
         """
         lock = self._open(lock_file, os.O_RDONLY | os.O_CREAT)
         await _acquire(lock, lock_file)
-        self._shared = {each: self._open(each, os.O_RDONLY | os.O_DIRECTORY) for each in directories}
+        self._directory_descriptors = {
+            directory: self._open(directory, os.O_RDONLY | os.O_DIRECTORY) for directory in directories
+        }
         parent = tempfile.gettempdir()
         is_usable = len(os.fsencode(parent)) <= TEMPORARY_PARENT_BYTES_MAX and self.account.uid == os.geteuid()
-        self.temporary_directory = tempfile.mkdtemp(prefix="orrery-keeper-", dir=parent if is_usable else "/tmp")  # noqa: S108
-        self._resources.callback(
-            shutil.rmtree, self.temporary_directory, ignore_errors=True
-        )  # If the keeper is killed.
+        if not is_usable:
+            parent = "/tmp"  # noqa: S108
+        self.temporary_directory = tempfile.mkdtemp(prefix="orrery-keeper-", dir=parent)
+        # The keeper removes the directory itself, unless it is killed.
+        self._resources.callback(shutil.rmtree, self.temporary_directory, ignore_errors=True)
         os.chown(self.temporary_directory, self.account.uid, -1)
-        arguments = map(str, (lock, *self.account, self.temporary_directory))
+        command = [sys.executable, "-I", "-S", keeper_process.__file__]
+        arguments = [str(lock), str(self.account.uid), str(self.account.gid), self.temporary_directory]
         self._process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-I", "-S", keeper_process.__file__, *arguments),
+            *command,
+            *arguments,
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            pass_fds=[lock, *self._shared.values()],
+            pass_fds=[lock, *self._directory_descriptors.values()],
             cwd="/",
             env={name: value for name, value in os.environ.items() if name == "LD_LIBRARY_PATH"},
         )
@@ -88,9 +95,9 @@ class Keeper:
     def path(self, directory: str) -> str:
         """Returns the path by which commands reach one of the shared directories. It differs for each keeper."""
         assert self._process is not None
-        return (
-            f"/proc/{self._process.pid}/fd/{self._shared[directory]}" if os.path.isdir("/proc/self/fd") else directory
-        )
+        if not os.path.isdir("/proc/self/fd"):
+            return directory
+        return f"/proc/{self._process.pid}/fd/{self._directory_descriptors[directory]}"
 
     def spawn(
         self,
@@ -107,7 +114,7 @@ class Keeper:
         the command exits. Only on Linux are daemons among them; elsewhere, the keeper finds one through `pid_file`.
         """
         assert not self.is_busy, "the keeper runs one command at a time"
-        if self._code is not None:
+        if self._exit_code is not None:
             self._idle.clear()
         self._send(command=command, environment=environment, input=stdin, abort_signal=abort_signal, pid_file=pid_file)
 
@@ -119,9 +126,9 @@ class Keeper:
     async def wait(self) -> int:
         """Waits for the command and its descendants, and returns its exit code. Raises ChildProcessError."""
         await self._idle.wait()
-        if self._code is None:
+        if self._exit_code is None:
             raise ChildProcessError("the keeper process exited unexpectedly")
-        return self._code
+        return self._exit_code
 
     async def stop(self, number: int, within_s: float) -> None:
         """Signals the command, if one is running, and waits at most `within_s` seconds for its exit."""
@@ -146,16 +153,16 @@ class Keeper:
 
     def _send(self, **request: object) -> None:
         assert self._process is not None
-        if self._code is not None and self._process.stdin is not None:
+        if self._exit_code is not None and self._process.stdin is not None:
             self._process.stdin.write(json.dumps(request).encode() + b"\n")
 
     async def _read_exit_codes(self, process: asyncio.subprocess.Process) -> None:
         assert process.stdout is not None
         with suppress(ConnectionError):
             async for line in process.stdout:
-                self._code = int(line)
+                self._exit_code = int(line)
                 self._idle.set()
-        self._code = None
+        self._exit_code = None
         self._idle.set()
 
     async def _read_output(self, process: asyncio.subprocess.Process) -> None:

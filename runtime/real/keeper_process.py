@@ -35,16 +35,20 @@ def descendants(pid: int) -> list[int]:
     if os.path.exists("/proc/self/stat"):
         for name in filter(str.isdigit, os.listdir("/proc")):
             with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as file:
-                children.setdefault(int(file.read().rpartition(b")")[2].split()[1]), []).append(int(name))
+                _, _, after_name = file.read().rpartition(b")")
+                parent = int(after_name.split()[1])  # proc_pid_stat(5): the state, and then the parent's ID.
+                children.setdefault(parent, []).append(int(name))
     else:
         with subprocess.Popen(["/bin/ps", "-A", "-o", "pid=", "-o", "ppid="], stdout=subprocess.PIPE) as listing:
-            for child, parent in (map(int, line.split()) for line in listing.communicate()[0].splitlines()):
+            output, _ = listing.communicate()
+            for line in output.splitlines():
+                child, parent = map(int, line.split())
                 if child != listing.pid:
                     children.setdefault(parent, []).append(child)
-    found = [pid]
-    for parent in found:
-        found += children.pop(parent, [])
-    return found[1:]
+    tree = [pid]
+    for parent in tree:  # A breadth-first search: the loop also visits the processes that it appends.
+        tree += children.pop(parent, [])
+    return tree[1:]
 
 
 def _set_option(option: int, value: int) -> None:
@@ -73,7 +77,9 @@ class _Keeper:
         self._lock = lock
         self._temporary_directory = temporary_directory
         self._child: subprocess.Popen[bytes] | None = None
+        """The running command, or None between commands."""
         self._request: dict[str, Any] = {}
+        """The request that started the latest command."""
 
     def serve(self) -> None:
         """Executes requests until the input ends."""
@@ -83,13 +89,15 @@ class _Keeper:
         # The node decides when its programs stop. Unlike SIG_IGN, a handler is not inherited by them.
         for number in (signal.SIGCHLD, signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
             signal.signal(number, lambda *_: None)
-        os.write(1, b"0\n")
+        os.write(1, b"0\n")  # The first exit code reports that the keeper is ready.
         pending = b""
         while True:
-            if not (readable := select.select([0, wakeups], [], [], TOUCH_INTERVAL_S)[0]):
+            readable, _, _ = select.select([0, wakeups], [], [], TOUCH_INTERVAL_S)
+            if not readable:
                 touch_files(self._temporary_directory)
             elif 0 in readable:
-                if not (data := os.read(0, 1 << 16)):
+                data = os.read(0, 1 << 16)
+                if not data:
                     return
                 *lines, pending = (pending + data).split(b"\n")
                 for line in lines:
@@ -97,7 +105,8 @@ class _Keeper:
             else:
                 os.read(wakeups, 1 << 16)
             self._reap()
-            if self._child is not None and (code := self._child.returncode) is not None:
+            code = None if self._child is None else self._child.returncode
+            if code is not None:
                 self.end_descendants()
                 self._child = None
                 os.write(1, b"%d\n" % code)
@@ -129,12 +138,14 @@ class _Keeper:
     def _reap(self) -> bool:
         """Reaps the children that have exited, and returns whether any child remains."""
         try:
-            while (exited := os.waitpid(-1, os.WNOHANG))[0]:
-                if self._child is not None and exited[0] == self._child.pid:
-                    self._child.returncode = os.waitstatus_to_exitcode(exited[1])
+            while True:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+                if pid == 0:
+                    return True
+                if self._child is not None and pid == self._child.pid:
+                    self._child.returncode = os.waitstatus_to_exitcode(status)
         except ChildProcessError:
             return False
-        return True
 
     def end_descendants(self) -> None:
         """Ends all descendants, including paused ones, and waits for them."""
@@ -142,11 +153,13 @@ class _Keeper:
         signalled = set[int]()
         if _prctl is None:  # Without a subreaper, a daemon is not a descendant.
             with suppress(OSError, ValueError), open(self._request.get("pid_file", ""), "rb") as file:
-                daemons = [pid for pid in [int(file.readline())] if pid > 1]
+                daemon = int(file.readline())
+                if daemon > 1:
+                    daemons.append(daemon)
         deadline_s = time.monotonic() + QUIT_S_MAX
         while True:
             has_children = self._reap()
-            daemons = [pid for pid in daemons if _send(pid, 0)]
+            daemons = [pid for pid in daemons if _send(pid, 0)]  # Signal 0 only tests whether the process exists.
             if not has_children and not daemons:
                 break
             is_late = time.monotonic() > deadline_s

@@ -69,8 +69,10 @@ class EventLoopNet:
             protocol_factory, host, port, ssl=tls, server_hostname=server_hostname if tls is not None else None
         )
         fields = _tcp_info(transport, _ROUND_TRIP)
-        if fields and fields[0] < NEARBY_RTT_S_MAX * 1e6:
-            transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, NEAR_BUFFER_BYTES)
+        if fields:
+            (round_trip_us,) = fields
+            if round_trip_us < NEARBY_RTT_S_MAX * 1e6:
+                transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, NEAR_BUFFER_BYTES)
         return transport, protocol
 
     async def datagram(
@@ -87,7 +89,8 @@ async def connect_unix(protocol_factory: Callable[[], asyncio.Protocol], path: s
 
 def bind_socket(address: tuple[str, int], kind: socket.SocketKind) -> socket.socket:
     """Returns a bound socket, which listens if it is for TCP. Raises OSError."""
-    sock = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, kind)
+    host, _ = address
+    sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind)
     try:
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # IPv4 has a socket of its own.
@@ -114,8 +117,8 @@ def bytes_transferred(transport: asyncio.BaseTransport) -> tuple[int, int]:
 
     Returns zeros for a closed connection, in the simulator, and on systems other than Linux.
     """
-    fields = _tcp_info(transport, _BYTE_COUNTERS)
-    return (fields[0], fields[1]) if fields else (0, 0)
+    sent, received = _tcp_info(transport, _BYTE_COUNTERS) or (0, 0)
+    return sent, received
 
 
 def _tcp_info(transport: asyncio.BaseTransport, wanted: struct.Struct) -> tuple[int, ...]:

@@ -51,7 +51,7 @@ class SharedPortsNet:
     def __init__(
         self, net: Net, addresses: Sequence[SharedAddress], directory: str, are_free: asyncio.Event | None = None
     ) -> None:
-        """Wraps `net`. Processes pass the sockets of `addresses` via `directory`, once these `are_free`."""
+        """Wraps `net`. Processes pass the sockets of `addresses` via `directory`, after `are_free` is set."""
         self._net = net
         self.connect = net.connect
         self._addresses = addresses
@@ -91,21 +91,24 @@ class SharedPortsNet:
 
     def _share(self, host: str, port: int, kind: socket.SocketKind, serve: _Serve) -> list[asyncio.Task[None]]:
         """Starts a task for each shared address of one of this process's own ports."""
-        addresses = (each for each in self._addresses if each.own_port == port)
-        return [self._spawn(self._serve_shared_port(each, host, kind, serve)) for each in addresses]
+        addresses = (address for address in self._addresses if address.own_port == port)
+        return [self._spawn(self._serve_shared_port(address, host, kind, serve)) for address in addresses]
 
     async def _serve_shared_port(
-        self, at: SharedAddress, own_host: str, kind: socket.SocketKind, serve: _Serve
+        self, shared_address: SharedAddress, own_host: str, kind: socket.SocketKind, serve: _Serve
     ) -> None:
         """Binds the shared socket or receives it from a holder, and serves it until cancelled."""
-        address = at.host or own_host, at.port
-        name = f"{at.port}.{'tcp' if kind == socket.SOCK_STREAM else 'udp'}{'6' if ':' in at.host else ''}"
+        address = shared_address.host or own_host, shared_address.port
+        protocol = "tcp" if kind == socket.SOCK_STREAM else "udp"
+        family_suffix = "6" if ":" in shared_address.host else ""
+        name = f"{shared_address.port}.{protocol}{family_suffix}"
         attempts = 0
         if self._are_free is not None:
             await self._are_free.wait()
         while True:
             try:
-                with await receive_socket(self._directory, name) or bind_socket(address, kind) as shared:
+                received = await receive_socket(self._directory, name)
+                with received or bind_socket(address, kind) as shared:
                     shared.setblocking(False)
                     with offer_socket(shared, self._directory, name):
                         await serve(shared)
@@ -119,10 +122,14 @@ class SharedPortsNet:
         while True:
             await wait_readable(listener)
             try:
-                if (delay_s := self.accept_delay_s()) and not await _stays_readable(listener, delay_s):
-                    continue
+                delay_s = self.accept_delay_s()
+                if delay_s:
+                    is_still_queued = await _stays_readable(listener, delay_s)
+                    if not is_still_queued:
+                        continue
                 for _ in range(ACCEPTS_PER_WAKEUP_MAX):
-                    self._spawn(_attach_protocol(factory, tls, listener.accept()[0]))
+                    connection, _peer = listener.accept()
+                    self._spawn(_attach_protocol(factory, tls, connection))
             except (BlockingIOError, ConnectionAbortedError):
                 pass  # Another process has accepted the connection, or the client has left.
             except OSError:

@@ -55,11 +55,14 @@ class _Endpoint:
 
 class _DatagramEndpoint(_Endpoint):
     private_address: Callable[[tuple[str, int]], tuple[str, int] | None]
+    """A function that returns the private twin of a destination, or None if another process has the destination."""
 
     def sendto(self, data: bytes, addr: tuple[str, int]) -> None:
         private = self.private_address(addr)
-        if (transport := self.private if private else self.public) is not None:
-            cast("asyncio.DatagramTransport", transport).sendto(data, private or addr)
+        if private is not None:
+            cast("asyncio.DatagramTransport", self.private).sendto(data, private)
+        elif self.public is not None:
+            cast("asyncio.DatagramTransport", self.public).sendto(data, addr)
 
 
 class StandbyNet:
@@ -80,7 +83,9 @@ class StandbyNet:
         self._on_client = on_client
         self._on_foreign = on_foreign
         self._private_numbers = dict.fromkeys(ports, 0)
+        """The number of each public port's private twin, or 0 if the twin is not open yet."""
         self._datagram_twins: set[int] = set()
+        """The numbers of the open private UDP ports."""
         self._endpoints: dict[SocketPort, _Endpoint] = {}
         self._unserved: dict[SocketPort, socket.socket] = {}
         """The public sockets whose clients are waiting."""
@@ -88,49 +93,60 @@ class StandbyNet:
     async def listen(
         self, protocol_factory: StreamFactory, host: str, port: int, **options: Unpack[ListenOptions]
     ) -> asyncio.Server:
-        if (own := SocketPort(port, socket.SOCK_STREAM)) not in self._private_numbers or host != self._host:
+        public_port = SocketPort(port, socket.SOCK_STREAM)
+        if public_port not in self._private_numbers or host != self._host:
             self._on_foreign(host, port)
             return await self._net.listen(protocol_factory, host, port, **options)
         server = await self._net.listen(protocol_factory, host, 0, tls=options.get("tls"))
-        self._private_numbers[own] = server.sockets[0].getsockname()[1]
-        self._endpoints[own] = endpoint = _Endpoint(server, protocol_factory, options.get("tls"))
+        _, private_number, *_ = server.sockets[0].getsockname()
+        self._private_numbers[public_port] = private_number
+        endpoint = _Endpoint(server, protocol_factory, options.get("tls"))
+        self._endpoints[public_port] = endpoint
         return cast("asyncio.Server", endpoint)
 
     async def connect(
         self, protocol_factory: StreamFactory, host: str, port: int, **tls: Unpack[ClientTlsOptions]
     ) -> Stream:
-        if (private := self._private_address(socket.SOCK_STREAM, (host, port))) is None:
+        private = self._private_address(socket.SOCK_STREAM, (host, port))
+        if private is None:
             self._on_foreign(host, port)
-        elif not private[1]:
+            return await self._net.connect(protocol_factory, host, port, **tls)
+        private_host, private_number = private
+        if not private_number:
             raise ConnectionRefusedError(f"{host}:{port} is not open yet")
-        elif tls.get("tls") is not None and not tls.get("server_hostname"):
+        if tls.get("tls") is not None and not tls.get("server_hostname"):
             tls["server_hostname"] = host
-        return await self._net.connect(protocol_factory, *(private or (host, port)), **tls)
+        return await self._net.connect(protocol_factory, private_host, private_number, **tls)
 
     async def datagram(
         self, protocol_factory: DatagramFactory, host: str, port: int, *, remote: tuple[str, int] | None = None
     ) -> Datagrams:
-        if (own := SocketPort(port, socket.SOCK_DGRAM)) not in self._private_numbers or host != self._host:
+        public_port = SocketPort(port, socket.SOCK_DGRAM)
+        if public_port not in self._private_numbers or host != self._host:
             self._on_foreign(host, port)
             return await self._net.datagram(protocol_factory, host, port, remote=remote)
         transport, protocol = await self._net.datagram(protocol_factory, host, 0)
-        self._private_numbers[own] = transport.get_extra_info("sockname")[1]
-        self._datagram_twins.add(self._private_numbers[own])
-        self._endpoints[own] = endpoint = _DatagramEndpoint(transport, protocol_factory)
+        _, private_number, *_ = transport.get_extra_info("sockname")
+        self._private_numbers[public_port] = private_number
+        self._datagram_twins.add(private_number)
+        endpoint = _DatagramEndpoint(transport, protocol_factory)
+        self._endpoints[public_port] = endpoint
         endpoint.private_address = self._datagram_address
         return cast("asyncio.DatagramTransport", endpoint), protocol
 
     def bind(self) -> None:
         """Takes the public ports. Their clients wait until `serve`. Raises OSError if one is in use."""
         for port in self._private_numbers:
-            self._unserved[port] = bound = bind_socket((self._host, port.number), port.kind)
+            bound = bind_socket((self._host, port.number), port.kind)
+            self._unserved[port] = bound
             bound.setblocking(False)
             asyncio.get_running_loop().add_reader(bound.fileno(), self._on_waiting_client, port)
 
     async def serve(self, numbers: Collection[int]) -> None:
         """Serves the clients of some public ports, or closes those that nothing listens on."""
         loop = asyncio.get_running_loop()
-        for port in [each for each in self._unserved if each.number in numbers]:
+        selected = [port for port in self._unserved if port.number in numbers]
+        for port in selected:
             bound = self._unserved.pop(port)
             endpoint = self._endpoints.get(port)
             loop.remove_reader(bound.fileno())
@@ -153,10 +169,13 @@ class StandbyNet:
 
     def _private_address(self, kind: socket.SocketKind, address: tuple[str, int]) -> tuple[str, int] | None:
         """Returns the twin of an own address, with port 0 if it is not open yet, or None for another address."""
-        number = self._private_numbers.get(SocketPort(address[1], kind))
-        is_own = number is not None and address[0] in (self._host, "localhost")
-        return (self._host, number or 0) if is_own else None
+        host, port = address[:2]  # An IPv6 address has further fields.
+        private_number = self._private_numbers.get(SocketPort(port, kind))
+        if private_number is None or host not in (self._host, "localhost"):
+            return None
+        return self._host, private_number
 
     def _datagram_address(self, address: tuple[str, int]) -> tuple[str, int] | None:
-        is_twin = address[0] == self._host and address[1] in self._datagram_twins  # A reply goes to the sender's port.
+        host, port = address[:2]
+        is_twin = host == self._host and port in self._datagram_twins  # A reply goes to the sender's port.
         return address if is_twin else self._private_address(socket.SOCK_DGRAM, address)

@@ -51,7 +51,7 @@ def write_back_in_steps(descriptor: int, start: int, end: int) -> Iterator[float
         return
     try:
         directory = os.path.dirname(os.readlink(f"/proc/self/fd/{descriptor}"))
-        unchanged = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        directory_descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError:
         return  # Without /proc, leave writeback to the kernel.
     try:
@@ -61,10 +61,10 @@ def write_back_in_steps(descriptor: int, start: int, end: int) -> Iterator[float
                 number = ctypes.get_errno()
                 raise OSError(number, os.strerror(number))
             # Flush the device cache. Syncing the file itself would first write all its remaining dirty pages.
-            sync_data(unchanged)
+            sync_data(directory_descriptor)
             yield time.perf_counter() - begin_s
     finally:
-        os.close(unchanged)
+        os.close(directory_descriptor)
 
 
 class UnsyncedRanges:
@@ -73,7 +73,10 @@ class UnsyncedRanges:
     def __init__(self) -> None:
         self.ranges: list[tuple[int, int, int]] = []
         """The byte ranges queued for writeback, as (token from `WriteBehind.enqueue`, start, end)."""
-        self._size = self._start = self._end = 0
+        self._size = 0
+        """The bytes written since `add` last returned a range. Unless it is 0, [_start, _end) covers these writes."""
+        self._start = 0
+        self._end = 0
 
     def add(self, offset: int, size: int) -> tuple[int, int] | None:
         """Records a write. Returns a range for writeback once STEP_BYTES have accumulated."""
@@ -104,6 +107,7 @@ class WriteBehind:
         self._queued_bytes = 0
         self.done_bytes = 0
         self._due_s = 0.0
+        """The time, on `time.perf_counter`, by which the queued ranges should be written."""
         self._failures: dict[str, OSError] = {}
         """Writeback errors by path. The kernel does not repeat a reported error to descriptors opened later."""
 
@@ -133,8 +137,9 @@ class WriteBehind:
             for took_s in write_back_in_steps(reopened, start, end):
                 steps_left = self.pending_bytes / STEP_BYTES
                 left_s = self._due_s - time.perf_counter()
+                pause_s = left_s / steps_left if left_s > 0 else LATE_PAUSE_S
                 # On a slow device, leave at least half of the time to other I/O.
-                time.sleep(max(took_s, left_s / steps_left if left_s > 0 else LATE_PAUSE_S))
+                time.sleep(max(took_s, pause_s))
         finally:
             os.close(reopened)
 

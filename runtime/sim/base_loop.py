@@ -69,10 +69,10 @@ class BaseLoop(_AbstractEventLoop):  # type: ignore[misc,no-any-unimported]
         self, host: bytes | str | None, port: bytes | str | int | None, **_: object
     ) -> "list[AddressInfo]":
         """Returns the single address of a simulated host. Raises socket.gaierror."""
-        address = self._require_network().resolve_address(host.decode() if isinstance(host, bytes) else host or "")
-        return [
-            (socket.AddressFamily.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (address, int(str(port or 0))))
-        ]
+        name = host.decode() if isinstance(host, bytes) else host
+        address = self._require_network().resolve_address(name or "")
+        number = int(str(port or 0))
+        return [(socket.AddressFamily.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (address, number))]
 
     async def create_server(
         self,
@@ -124,14 +124,17 @@ class BaseLoop(_AbstractEventLoop):  # type: ignore[misc,no-any-unimported]
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Fails the run with an unhandled error, unless the process that raised it has already ended."""
-        owner = context.get("owner") or getattr(context.get("future") or context.get("task"), "owner", None)
+        future = context.get("future") or context.get("task")
+        owner = context.get("owner") or getattr(future, "owner", None)
         if isinstance(owner, Incarnation) and not owner.alive:
             return
-        who = f" ({', '.join(f'{key}={value!r}' for key, value in context.items() if key in ('task', 'future'))})"
+        origin = ", ".join(f"{key}={value!r}" for key, value in context.items() if key in ("task", "future"))
         error = context.get("exception")
-        self.fail(error if isinstance(error, BaseException) else RuntimeError(context.get("message", "") + who))
         if isinstance(error, BaseException):
-            error.add_note(f"unhandled in the event loop: {context.get('message')}{who}")
+            self.fail(error)
+            error.add_note(f"unhandled in the event loop: {context.get('message')} ({origin})")
+        else:
+            self.fail(RuntimeError(f"{context.get('message', '')} ({origin})"))
 
     def fail(self, error: BaseException) -> None:
         """Stops the simulation with `error`. Only the first error is recorded."""

@@ -67,8 +67,8 @@ class SimServer(asyncio.Server):
         if not self._listening:
             return ()
         address = "127.0.0.1" if self.loopback_only else self._host.address
-        known = SimpleNamespace(getsockname=lambda: (address, self.port), setsockopt=lambda *option: None)
-        return (cast(socket.socket, known),)
+        stub = SimpleNamespace(getsockname=lambda: (address, self.port), setsockopt=lambda *option: None)
+        return (cast(socket.socket, stub),)
 
     def get_loop(self) -> asyncio.AbstractEventLoop:
         return self._net.loop
@@ -121,15 +121,16 @@ class SimServer(asyncio.Server):
 class ConnectAttempt:
     """One connection attempt (SYN, SYN-ACK). All steps except `wait_established` model the kernel, not the process."""
 
-    def __init__(self, net: NetworkFabric, client: SimTransport, there: NetworkHost, port: int) -> None:
+    def __init__(self, net: NetworkFabric, client: SimTransport, remote_host: NetworkHost, port: int) -> None:
         self._net = net
         self._client = client
-        self._remote_host = there
+        self._remote_host = remote_host
         self._port = port
-        self._out = net.link(client.host.name, there.name)
-        self._back = net.link(there.name, client.host.name)
+        self._outbound_link = net.link(client.host.name, remote_host.name)
+        self._return_link = net.link(remote_host.name, client.host.name)
         self._result: asyncio.Future[None] = net.loop.create_future()
         self._server: SimTransport | None = None
+        """The server's end of the connection, or None until a SYN has been accepted."""
         self._give_up_s = net.loop.virtual_s + net.options.connect_timeout_s
         self._retry_s = SYN_RETRY_S
         self._send_syn()
@@ -152,7 +153,7 @@ class ConnectAttempt:
             self._client.is_dropped = True
             self._result.set_exception(TimeoutError(errno.ETIMEDOUT, f"Connect call failed: {self._target_name}"))
             return
-        net.schedule_at(self._out.segment_arrival_s(now_s, 0), self._on_syn)
+        net.schedule_at(self._outbound_link.segment_arrival_s(now_s, 0), self._on_syn)
         net.schedule_at(min(now_s + self._retry_s, self._give_up_s), self._send_syn)
         self._retry_s *= 2
 
@@ -166,7 +167,7 @@ class ConnectAttempt:
 
     def _on_syn(self) -> None:
         remote_host = self._remote_host
-        if self._is_finished or self._server is not None or self._out.is_blocked:
+        if self._is_finished or self._server is not None or self._outbound_link.is_blocked:
             return
         if not remote_host.powered:
             if remote_host.refuses:
@@ -184,27 +185,32 @@ class ConnectAttempt:
         self._server = server
         client = self._client
         net = self._net
-        client.pipe = server.back = Pipe(net, self._out, self._back, client, server)
-        server.pipe = client.back = Pipe(net, self._back, self._out, server, client)
-        net.ends[client] = net.ends[server] = None
+        to_server = Pipe(net, self._outbound_link, self._return_link, client, server)
+        to_client = Pipe(net, self._return_link, self._outbound_link, server, client)
+        client.pipe = server.back = to_server
+        server.pipe = client.back = to_client
+        net.ends[client] = None
+        net.ends[server] = None
         net.counters.connections += 1
         listener.accept(server)
         self._send_syn_ack(SYN_ACK_TRIES_MAX)
 
     def _send_refusal(self, error: OSError) -> None:
-        self._net.schedule_at(self._back.segment_arrival_s(self._net.loop.virtual_s, 0), self._on_refusal, error)
+        arrival_s = self._return_link.segment_arrival_s(self._net.loop.virtual_s, 0)
+        self._net.schedule_at(arrival_s, self._on_refusal, error)
 
     def _on_refusal(self, error: OSError) -> None:
-        if not self._is_finished and not self._back.is_blocked:
+        if not self._is_finished and not self._return_link.is_blocked:
             self._client.is_dropped = True
             self._result.set_exception(error)
 
     def _send_syn_ack(self, tries: int) -> None:
-        self._net.schedule_at(self._back.segment_arrival_s(self._net.loop.virtual_s, 0), self._on_syn_ack, tries)
+        arrival_s = self._return_link.segment_arrival_s(self._net.loop.virtual_s, 0)
+        self._net.schedule_at(arrival_s, self._on_syn_ack, tries)
 
     def _on_syn_ack(self, tries: int) -> None:
         assert self._server is not None
-        if self._back.is_blocked:
+        if self._return_link.is_blocked:
             # The connection is half-open (established only on the server) until either side gives up.
             if tries > 1:
                 self._net.schedule_at(self._net.loop.virtual_s + SYN_RETRY_S, self._send_syn_ack, tries - 1)

@@ -39,6 +39,7 @@ class SimDatagramTransport(DeterministicHash, asyncio.DatagramTransport):
         self.host = host
         self.owner = owner
         self.local = local
+        self.local_address, self.local_port = local
         self.remote = remote
         self.identity = datagrams.net.next_pipe_number()
         self._datagrams = datagrams
@@ -51,7 +52,7 @@ class SimDatagramTransport(DeterministicHash, asyncio.DatagramTransport):
         self._closing = False
 
     def __repr__(self) -> str:
-        return f"<SimDatagramTransport {self.owner.name}:{self.local[1]}>"
+        return f"<SimDatagramTransport {self.owner.name}:{self.local_port}>"
 
     # Called by protocols
 
@@ -65,7 +66,7 @@ class SimDatagramTransport(DeterministicHash, asyncio.DatagramTransport):
             addr = self.remote
         if not isinstance(addr, tuple) or len(addr) != 2:
             raise ValueError(f"an endpoint that is not connected needs (address, port) to send to, not {addr!r}")
-        ip_address(addr[0])
+        ip_address(addr[0])  # Raises ValueError for a host name.
         if self._closing or not self.owner.alive:
             return
         if len(data) > DATAGRAM_BYTES_MAX:
@@ -160,6 +161,7 @@ class UdpNetwork:
         self._endpoints: dict[tuple[str, int], SimDatagramTransport] = {}
         """Endpoints by host name and port. UDP ports are independent of TCP ports."""
         self._clogged: deque[tuple[Link, SimDatagramTransport, NetworkHost, int, bytes, int]] = deque()
+        """The arguments of `_on_arrival` for each datagram that a clogged link holds."""
 
     async def open(
         self,
@@ -180,9 +182,8 @@ class UdpNetwork:
         elif (local_host.name, port) in self._endpoints:
             raise OSError(errno.EADDRINUSE, f"Address already in use: {local_host.name}:{port}")
         is_local = name == loopback or (remote is not None and remote[0] == loopback)
-        transport = SimDatagramTransport(
-            self, local_host, owner, (loopback if is_local else local_host.address, port), remote
-        )
+        address = loopback if is_local else local_host.address
+        transport = SimDatagramTransport(self, local_host, owner, (address, port), remote)
         self._endpoints[local_host.name, port] = transport
         protocol = factory()
         made: asyncio.Future[None] = self.net.loop.create_future()
@@ -197,7 +198,8 @@ class UdpNetwork:
     def send(self, source: SimDatagramTransport, target: Address, data: bytes) -> None:
         """Sends a datagram, randomly choosing its loss, duplication and delay."""
         net = self.net
-        remote_host = net.host_at(source.host, target[0])
+        target_address, target_port = target
+        remote_host = net.host_at(source.host, target_address)
         net.counters.datagrams += 1
         net.counters.bytes += len(data)
         if remote_host is None:
@@ -211,34 +213,38 @@ class UdpNetwork:
         copies = 2 if link.should_duplicate() else 1
         for _ in range(copies):
             due_s = link.datagram_arrival_s(net.loop.virtual_s, len(data) + HEADERS_BYTES)
-            net.schedule_at(due_s, self._on_arrival, link, source, remote_host, target[1], data, number)
+            net.schedule_at(due_s, self._on_arrival, link, source, remote_host, target_port, data, number)
 
     def _on_arrival(
-        self, link: Link, source: SimDatagramTransport, there: NetworkHost, port: int, data: bytes, number: int
+        self, link: Link, source: SimDatagramTransport, remote_host: NetworkHost, port: int, data: bytes, number: int
     ) -> None:
         net = self.net
-        if link.cut or not there.powered:
+        if link.cut or not remote_host.powered:
             return
         if link.clogged:
             if len(self._clogged) < CLOGGED_DATAGRAMS_MAX:
-                self._clogged.append((link, source, there, port, data, number))
+                self._clogged.append((link, source, remote_host, port, data, number))
             return
-        endpoint = self._endpoints.get((there.name, port))
-        is_local = there is source.host
-        if endpoint is None or (endpoint.local[0] != there.address and not is_local):
-            self._send_port_unreachable(source, there)
+        endpoint = self._endpoints.get((remote_host.name, port))
+        is_local = remote_host is source.host
+        # An endpoint that is bound to the loopback address is unreachable from other hosts.
+        if endpoint is None or (endpoint.local_address != remote_host.address and not is_local):
+            self._send_port_unreachable(source, remote_host)
             return
-        address = (endpoint.local[0] if is_local else source.host.address, source.local[1])
-        if endpoint.on_datagram(data, address):
+        source_address = endpoint.local_address if is_local else source.host.address
+        if endpoint.on_datagram(data, (source_address, source.local_port)):
             net.loop.trace.hash_bytes(data, number)
             if (log := net.loop.trace.log) is not None:
-                log.append(TraceEvent(net.loop.virtual_s, there.name, "takes", source.host.name, number, len(data)))
+                log.append(
+                    TraceEvent(net.loop.virtual_s, remote_host.name, "takes", source.host.name, number, len(data))
+                )
 
-    def _send_port_unreachable(self, source: SimDatagramTransport, there: NetworkHost) -> None:
+    def _send_port_unreachable(self, source: SimDatagramTransport, remote_host: NetworkHost) -> None:
         """Models ICMP port unreachable, which only a connected endpoint receives (udp(7))."""
-        if source.remote is None or self._endpoints.get((source.host.name, source.local[1])) is not source:
+        is_bound = self._endpoints.get((source.host.name, source.local_port)) is source
+        if source.remote is None or not is_bound:
             return
-        back = self.net.link(there.name, source.host.name)
+        back = self.net.link(remote_host.name, source.host.name)
         if not back.is_blocked:
             error = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
             self.net.schedule_at(back.segment_arrival_s(self.net.loop.virtual_s, 0), source.report_error, error)
@@ -246,16 +252,18 @@ class UdpNetwork:
     def release_held_datagrams(self) -> None:
         """Delivers, in order, the datagrams that were held on stalled links that have since recovered."""
         waiting, self._clogged = self._clogged, deque()
-        for item in waiting:
-            link = item[0]
+        for arguments in waiting:
+            link, *_ = arguments
             if link.clogged:
-                self._clogged.append(item)
+                self._clogged.append(arguments)
             else:
-                self.net.schedule_at(link.segment_arrival_s(self.net.loop.virtual_s, 0), self._on_arrival, *item)
+                arrival_s = link.segment_arrival_s(self.net.loop.virtual_s, 0)
+                self.net.schedule_at(arrival_s, self._on_arrival, *arguments)
 
     def unbind(self, endpoint: SimDatagramTransport) -> None:
-        if self._endpoints.get((endpoint.host.name, endpoint.local[1])) is endpoint:
-            del self._endpoints[endpoint.host.name, endpoint.local[1]]
+        key = endpoint.host.name, endpoint.local_port
+        if self._endpoints.get(key) is endpoint:
+            del self._endpoints[key]
 
     def on_process_exit(self, owner: Incarnation) -> None:
         for endpoint in [endpoint for endpoint in self._endpoints.values() if endpoint.owner is owner]:

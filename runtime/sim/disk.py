@@ -49,7 +49,9 @@ class _Inode:
         _truncate(synced, len(current))
         for change in self.changes:
             end = len(current) if change.data is None else change.offset + len(change.data)
-            sectors = slice(change.offset - change.offset % sector_bytes, end + -end % sector_bytes)
+            first_sector_start = change.offset - change.offset % sector_bytes
+            padding_bytes = -end % sector_bytes
+            sectors = slice(first_sector_start, end + padding_bytes)
             synced[sectors] = current[sectors]
         for offset in self.flipped_offsets:
             synced[offset : offset + 1] = current[offset : offset + 1]
@@ -73,6 +75,7 @@ class SimDisk:
         self._random = source
         self._sector_bytes = sector_bytes
         self._entries: dict[str, _Inode | None] = {}
+        """The current inode of each path, or None for a directory. `_synced_entries` has the durable ones."""
         self._synced_entries: dict[str, _Inode | None] = {}
         self._entry_changes: list[_DirectoryEntryChange] = []
         self._locked: set[str] = set()
@@ -118,15 +121,15 @@ class SimDisk:
         for inode in self._inodes():
             self._persist_random_subset(inode)
             inode.current = bytearray(inode.synced)
-        keep = self._sample_survival_probability()
+        survival_probability = self._sample_survival_probability()
         for change in self._entry_changes:
-            if self._random.random() < keep:
+            if self._random.random() < survival_probability:
                 _apply_entry_change(self._synced_entries, change)
         self._entry_changes.clear()
         entries = self._synced_entries
         # The contents of a lost directory are lost with it.
         for path in sorted(entries):
-            if not self._is_directory(path.rpartition("/")[0], entries):
+            if not self._is_directory(_parent_of(path), entries):
                 del entries[path]
         self._entries = dict(entries)
 
@@ -138,17 +141,18 @@ class SimDisk:
     def flip_bit(self, path: str, bit: int) -> None:
         """Flips one bit of a file to simulate bit rot. Bit 0 is the lowest bit of the first byte."""
         inode = self._lookup_inode(path)
-        inode.flipped_offsets.append(bit // 8)
+        offset, bit_in_byte = divmod(bit, 8)
+        inode.flipped_offsets.append(offset)
         for image in (inode.current, inode.synced):
-            if bit // 8 < len(image):
-                image[bit // 8] ^= 1 << bit % 8
+            if offset < len(image):
+                image[offset] ^= 1 << bit_in_byte
 
     def put_file(self, path: str, content: bytes) -> None:
         """Creates a durable file and its directories, for test setup."""
-        parent = path.rpartition("/")[0]
+        parent = _parent_of(path)
         while parent:
             self._entries[parent] = self._synced_entries[parent] = None
-            parent = parent.rpartition("/")[0]
+            parent = _parent_of(parent)
         inode = _Inode(bytearray(content), bytearray(content))
         self._entries[path] = self._synced_entries[path] = inode
 
@@ -170,8 +174,8 @@ class SimDisk:
         if create:
             if path in self._entries:
                 raise FileExistsError(errno.EEXIST, "the file exists", path)
-            self._require_directory(path.rpartition("/")[0])
-            self._record_entry_change(_DirectoryEntryChange(None, path, _Inode()))
+            self._require_directory(_parent_of(path))
+            self._record_entry_change(_DirectoryEntryChange(removed=None, added=path, inode=_Inode()))
         self._end_operation(interrupted)
         return SimFile(self, self._lookup_inode(path))
 
@@ -212,15 +216,16 @@ class SimDisk:
         for count in range(1, len(names) + 1):
             part = "/".join(names[:count])
             if part not in self._entries:
-                self._record_entry_change(_DirectoryEntryChange(None, part, None))
+                self._record_entry_change(_DirectoryEntryChange(removed=None, added=part, inode=None))
             self._require_directory(part)
         self._end_operation(interrupted)
 
     async def rename(self, source: str, target: str) -> None:
         interrupted = await self._begin_operation()
         _validate_path(target)
-        self._require_directory(target.rpartition("/")[0])
-        self._record_entry_change(_DirectoryEntryChange(source, target, self._lookup_inode(source)))
+        self._require_directory(_parent_of(target))
+        inode = self._lookup_inode(source)
+        self._record_entry_change(_DirectoryEntryChange(removed=source, added=target, inode=inode))
         self._end_operation(interrupted)
 
     async def link(self, source: str, target: str) -> None:
@@ -228,14 +233,15 @@ class SimDisk:
         _validate_path(target)
         if target in self._entries:
             raise FileExistsError(errno.EEXIST, "the file exists", target)
-        self._require_directory(target.rpartition("/")[0])
-        self._record_entry_change(_DirectoryEntryChange(None, target, self._lookup_inode(source)))
+        self._require_directory(_parent_of(target))
+        inode = self._lookup_inode(source)
+        self._record_entry_change(_DirectoryEntryChange(removed=None, added=target, inode=inode))
         self._end_operation(interrupted)
 
     async def remove(self, path: str) -> None:
         interrupted = await self._begin_operation()
         self._lookup_inode(path)
-        self._record_entry_change(_DirectoryEntryChange(path, None, None))
+        self._record_entry_change(_DirectoryEntryChange(removed=path, added=None, inode=None))
         self._end_operation(interrupted)
 
     async def sync_directory(self, path: str) -> None:
@@ -246,14 +252,14 @@ class SimDisk:
         if self.lie_about_sync:
             return
         directory = "" if path == "." else path
-        left: list[_DirectoryEntryChange] = []
+        unsynced: list[_DirectoryEntryChange] = []
         for change in self._entry_changes:
             names = [name for name in (change.removed, change.added) if name is not None]
-            if any(name.rpartition("/")[0] == directory for name in names):
+            if any(_parent_of(name) == directory for name in names):
                 _apply_entry_change(self._synced_entries, change)
             else:
-                left.append(change)
-        self._entry_changes = left
+                unsynced.append(change)
+        self._entry_changes = unsynced
 
     async def free_bytes(self, directory: str) -> int:
         self._end_operation(await self._begin_operation())
@@ -300,6 +306,7 @@ class SimDisk:
         return self.operations == self.power_lost_at
 
     def _end_operation(self, interrupted: bool) -> None:
+        """Raises PowerLost if the operation was `interrupted`. Changes made before this call may survive the crash."""
         if interrupted:
             self.power_lost = True
             raise PowerLost
@@ -316,19 +323,19 @@ class SimDisk:
 
     def _write(self, inode: _Inode, data: bytes, offset: int) -> None:
         """Writes to a file's unsynced contents. For ENOSPC and EIO, writes part of the data and raises OSError."""
-        fits = len(data)
+        written_bytes = len(data)
         failure: OSError | None = None
         if self.fail_writes > 0:
             self.fail_writes -= 1
-            fits = self._random.randrange(len(data) + 1)
+            written_bytes = self._random.randrange(len(data) + 1)
             failure = OSError(errno.EIO, "simulated write error")
         if self.capacity_bytes is not None:
-            growth = max(0, offset + fits - len(inode.current))
+            growth = max(0, offset + written_bytes - len(inode.current))
             free = self.capacity_bytes - self.used_bytes
             if growth > free:
-                fits -= growth - max(0, free)
+                written_bytes -= growth - max(0, free)
                 failure = OSError(errno.ENOSPC, "No space left on device")
-        data = data[: max(0, fits)]
+        data = data[: max(0, written_bytes)]
         if data:
             self.bytes_written += len(data)
             if self.on_write is not None:
@@ -357,33 +364,28 @@ class SimDisk:
         changes, inode.changes = inode.changes, []
         if not changes:
             return
-        keep = self._sample_survival_probability()
-        sector_bytes = self._sector_bytes
+        survival_probability = self._sample_survival_probability()
         sizes = [len(inode.synced), *(change.size_after for change in changes)]
         image = bytearray(inode.synced)
         image.extend(bytes(max(sizes) - len(image)))
-        touched: dict[int, list[_DataChange]] = {}
-        for change in changes:
-            # A truncation affects every sector after its offset.
-            end = len(image) if change.data is None else change.offset + len(change.data)
-            for sector in range(change.offset // sector_bytes, -(-end // sector_bytes)):
-                touched.setdefault(sector, []).append(change)
-        for sector, history in touched.items():
-            low = sector * sector_bytes
-            high = min((sector + 1) * sector_bytes, len(image))
+        # Each sector keeps a prefix of its changes.
+        for sector, history in _changes_by_sector(changes, len(image), self._sector_bytes).items():
+            sector_start = sector * self._sector_bytes
+            sector_end = min(sector_start + self._sector_bytes, len(image))
             for change in history:
-                if self._random.random() >= keep:
+                if self._random.random() >= survival_probability:
                     break
-                start = max(low, change.offset)
+                start = max(sector_start, change.offset)
                 if change.data is None:
-                    image[start:high] = bytes(max(0, high - start))
+                    image[start:sector_end] = bytes(max(0, sector_end - start))
                 else:
-                    stop = min(high, change.offset + len(change.data))
+                    stop = min(sector_end, change.offset + len(change.data))
                     image[start:stop] = change.data[start - change.offset : stop - change.offset]
-        kept = 0
-        while kept < len(changes) and self._random.random() < keep:
-            kept += 1
-        inode.synced = image[: sizes[kept]]
+        # The size also keeps a prefix of its changes, independently of the sectors.
+        surviving_changes = 0
+        while surviving_changes < len(changes) and self._random.random() < survival_probability:
+            surviving_changes += 1
+        inode.synced = image[: sizes[surviving_changes]]
 
     def _sample_survival_probability(self) -> float:
         """Samples the probability that an unsynced change survives a crash, with a bias toward 0 and 1."""
@@ -394,9 +396,11 @@ class SimDisk:
         self._entry_changes.append(change)
 
     def _inodes(self) -> tuple[_Inode, ...]:
+        """Returns each inode that a current, synced or unsynced directory entry refers to, once."""
         changed = (change.inode for change in self._entry_changes)
-        every = [*self._entries.values(), *self._synced_entries.values(), *changed]
-        return tuple({id(inode): inode for inode in every if inode is not None}.values())
+        referenced = [*self._entries.values(), *self._synced_entries.values(), *changed]
+        distinct = {id(inode): inode for inode in referenced if inode is not None}
+        return tuple(distinct.values())
 
     def _lookup_inode(self, path: str) -> _Inode:
         if path not in self._entries:
@@ -469,8 +473,10 @@ class SimFile:
         self._disk.syncs += 1
         self._disk._end_operation(await self._begin_operation(self._disk.sync_latency_s))
         inode = self._inode
-        if not self._disk.lie_about_sync and (data := bytes(inode.current[start:end])):
-            inode.changes.append(_DataChange(start, data, len(inode.current)))
+        if not self._disk.lie_about_sync:
+            data = bytes(inode.current[start:end])
+            if data:
+                inode.changes.append(_DataChange(start, data, len(inode.current)))
         self._sync()
 
     async def truncate(self, size: int) -> None:
@@ -510,6 +516,26 @@ class SimFile:
             raise OSError(errno.EBADF, "the file is closed")
         if self._generation != self._disk.generation:
             raise PowerLost
+
+
+def _changes_by_sector(
+    changes: Sequence[_DataChange], file_bytes: int, sector_bytes: int
+) -> dict[int, list[_DataChange]]:
+    """Returns the changes that affect each sector, oldest first."""
+    by_sector: dict[int, list[_DataChange]] = {}
+    for change in changes:
+        # A truncation affects every sector after its offset.
+        end = file_bytes if change.data is None else change.offset + len(change.data)
+        first_sector = change.offset // sector_bytes
+        end_sector = (end + sector_bytes - 1) // sector_bytes
+        for sector in range(first_sector, end_sector):
+            by_sector.setdefault(sector, []).append(change)
+    return by_sector
+
+
+def _parent_of(path: str) -> str:
+    parent, _, _ = path.rpartition("/")
+    return parent
 
 
 def _validate_path(path: str) -> None:

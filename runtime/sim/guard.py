@@ -58,10 +58,10 @@ _RANDOM = (
 @contextlib.contextmanager
 def detect_leaks(loop: SimLoop) -> Iterator[None]:
     """Installs the leak detectors for the duration of the block."""
-    before: list[tuple[Any, str, Any]] = []
+    originals: list[tuple[Any, str, Any]] = []
 
     def patch(module: Any, name: str, function: Callable[..., Any]) -> None:
-        before.append((module, name, getattr(module, name)))
+        originals.append((module, name, getattr(module, name)))
         setattr(module, name, function)
 
     for name, start_s in _CLOCKS:
@@ -80,11 +80,12 @@ def detect_leaks(loop: SimLoop) -> Iterator[None]:
     try:
         yield
     finally:
-        for module, name, function in reversed(before):
+        for module, name, function in reversed(originals):
             setattr(module, name, function)
 
 
 def _caller_location() -> tuple[str, str]:
+    """Returns the module and the source line of the code that called a patched function."""
     frame = sys._getframe(2)
     return str(frame.f_globals.get("__name__", "?")), f"{frame.f_code.co_filename}:{frame.f_lineno}"
 

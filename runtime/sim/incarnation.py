@@ -84,6 +84,7 @@ class Incarnation:
         """The offset of this host's loop clock, which reads `virtual * rate + offset_s`."""
         self.tasks: dict[SimTask[Any], None] = {}
         self._sweep_at = TASKS_SWEEP_MIN
+        """The size of `tasks` at which the finished tasks are removed."""
         self.context = contextvars.Context()
         self.context.run(OWNER.set, self)
 
@@ -184,12 +185,15 @@ def new_handle(
     Every step of a run creates a handle, and CPython calls a function much faster than a constructor.
     """
     handle = _allocate(SimHandle)
-    handle.identity = loop.identities = loop.identities + 1
+    identity = loop.identities + 1
+    loop.identities = identity
+    handle.identity = identity
     handle._callback = callback
     handle._args = arguments
     handle._context = context
     handle._loop = loop
-    handle._cancelled = handle._scheduled = False
+    handle._cancelled = False
+    handle._scheduled = False
     handle._when = 0.0
     handle.owner = owner
     handle.task = task
@@ -284,46 +288,55 @@ def _unwind_coroutine(work: object, name: str) -> None:
 def describe_waiting_tasks(incarnations: Iterable[Incarnation]) -> str:
     """Describes every unfinished task by host, with its stack and what it awaits."""
     lines = []
-    shown = 0
+    task_count = 0
     for incarnation in incarnations:
         tasks = [task for task in incarnation.tasks if not task.done()]
         if not incarnation.alive or not tasks:
             continue
         lines.append(f"{incarnation.name}{' (paused)' if incarnation.paused else ''}:")
         for task in tasks:
-            shown += 1
-            if shown <= TASKS_MAX:
+            task_count += 1
+            if task_count <= TASKS_MAX:
                 lines += _describe_task(task)
-    if shown > TASKS_MAX:
-        lines.append(f"and {shown - TASKS_MAX} more tasks")
+    if task_count > TASKS_MAX:
+        lines.append(f"and {task_count - TASKS_MAX} more tasks")
     return "\n".join(lines) or "no task is left"
 
 
 def _describe_task(task: SimTask[Any]) -> list[str]:
     waiter: object = getattr(task, "_fut_waiter", None)
     if isinstance(waiter, SimTask):
-        wants = f"waits for the task {waiter.get_name()} of {waiter.owner.name}"
+        status = f"waits for the task {waiter.get_name()} of {waiter.owner.name}"
     elif isinstance(waiter, asyncio.Future):
-        wants = "waits for a future"
+        status = "waits for a future"
     else:
-        wants = "is ready to run"
-    return [
-        f"  {task.get_name()} {wants}",
-        *(f"    {frame}" for frame in coroutine_stack(task.get_coro())[-FRAMES_MAX:]),
-    ]
+        status = "is ready to run"
+    lines = [f"  {task.get_name()} {status}"]
+    innermost_frames = coroutine_stack(task.get_coro())[-FRAMES_MAX:]
+    lines += [f"    {frame}" for frame in innermost_frames]
+    return lines
 
 
 def coroutine_stack(work: object) -> list[str]:
     """Returns the stack of a suspended coroutine, following its awaits, outermost frame first."""
     frames: list[str] = []
-    at = work
-    while at is not None and len(frames) < 1000:
-        frame = getattr(at, "cr_frame", None) or getattr(at, "gi_frame", None) or getattr(at, "ag_frame", None)
+    current = work
+    while current is not None and len(frames) < 1000:
+        # The attributes start with `cr_` for a coroutine, `gi_` for a generator and `ag_` for an async generator.
+        frame = _first_attribute(current, "cr_frame", "gi_frame", "ag_frame")
         if frame is None:
             break
         code = frame.f_code
         path = "/".join(code.co_filename.split("/")[-3:])
         frames.append(f"{path}:{frame.f_lineno} in {code.co_qualname}")
-        following: Coroutine[Any, Any, Any] | None = getattr(at, "cr_await", None) or getattr(at, "gi_yieldfrom", None)
-        at = following if following is not None else getattr(at, "ag_await", None)
+        current = _first_attribute(current, "cr_await", "gi_yieldfrom", "ag_await")
     return frames
+
+
+def _first_attribute(instance: object, *names: str) -> Any:
+    """Returns the first of the named attributes that exists and is not None, or else None."""
+    for name in names:
+        value = getattr(instance, name, None)
+        if value is not None:
+            return value
+    return None

@@ -20,7 +20,7 @@ import math
 import random
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, Final, TypeVar, TypeVarTuple
 
 from runtime.sim.base_loop import BaseLoop
 from runtime.sim.errors import Deadlock, HostCrashed, LimitReached
@@ -48,6 +48,9 @@ TIMERS_CANCELLED_MIN = 128
 """Cancelled timers are purged when there are at least this many and they make up over half of the heap."""
 EXECUTOR_DELAY_S_MEAN = 0.0005
 """The mean simulated duration in seconds of an executor job that is randomly chosen to be delayed."""
+_DEADLINE: Final = 0
+_HANDLE: Final = 2
+"""The indexes into an entry of the timer heap, which is a plain tuple for speed."""
 
 
 class SimLoop(BaseLoop):
@@ -79,6 +82,7 @@ class SimLoop(BaseLoop):
         self._random = source
         self._scheduler = make_scheduler(schedule, source)
         self._timers: list[tuple[float, int, SimHandle]] = []
+        """A heap of (virtual deadline, sequence number, handle). Cancelled timers are removed lazily."""
         self._timers_cancelled = 0
         self.current = self.world
         """The simulated process whose callback is running."""
@@ -99,6 +103,7 @@ class SimLoop(BaseLoop):
     def call_soon(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> SimHandle:
+        # A task's step is a method of the task, and belongs to the task's owner. Other callbacks follow their context.
         bound = getattr(callback, "__self__", None)
         if bound.__class__ is SimTask:
             owner: Incarnation = bound.owner
@@ -127,7 +132,8 @@ class SimLoop(BaseLoop):
     ) -> SimHandle:
         """Runs `callback` after `delay` seconds of the calling host's clock."""
         owner = self.current
-        return self._add_host_timer(self.virtual_s * owner.rate + owner.offset_s + delay, callback, args, context)
+        now_s = self.virtual_s * owner.rate + owner.offset_s  # `time()`, inlined.
+        return self._add_host_timer(now_s + delay, callback, args, context)
 
     def call_at(
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
@@ -142,12 +148,14 @@ class SimLoop(BaseLoop):
         rate = owner.rate
         offset = owner.offset_s
         virtual_s = (when - offset) / rate
-        if not virtual_s > self.virtual_s:
+        if not virtual_s > self.virtual_s:  # Unlike `<=`, this also covers NaN.
             virtual_s = self.virtual_s
         # Rounding must not fire a timer before its host's clock reaches `when`.
         while virtual_s * rate + offset < when:
             virtual_s = math.nextafter(virtual_s, math.inf)
-        handle = self.add_timer(virtual_s, callback, args, contextvars.copy_context() if context is None else context)
+        if context is None:
+            context = contextvars.copy_context()
+        handle = self.add_timer(virtual_s, callback, args, context)
         handle._when = when
         return handle
 
@@ -159,7 +167,9 @@ class SimLoop(BaseLoop):
         context: contextvars.Context | None = None,
     ) -> SimHandle:
         """Runs `callback` at a virtual time, independent of the hosts' clocks."""
-        return self.add_timer(virtual_s, callback, args, contextvars.copy_context() if context is None else context)
+        if context is None:
+            context = contextvars.copy_context()
+        return self.add_timer(virtual_s, callback, args, context)
 
     def add_timer(
         self, virtual_s: float, callback: Callable[..., object], args: tuple[Any, ...], context: contextvars.Context
@@ -173,7 +183,7 @@ class SimLoop(BaseLoop):
     def on_timer_cancelled(self) -> None:
         self._timers_cancelled += 1
         if self._timers_cancelled >= TIMERS_CANCELLED_MIN and self._timers_cancelled * 2 > len(self._timers):
-            self._timers = [timer for timer in self._timers if not timer[2]._cancelled]
+            self._timers = [timer for timer in self._timers if not timer[_HANDLE]._cancelled]
             heapq.heapify(self._timers)
             self._timers_cancelled = 0
 
@@ -236,15 +246,16 @@ class SimLoop(BaseLoop):
         """Ends a simulated process and unwinds its coroutines. None of its callbacks run afterwards."""
         incarnation.alive = incarnation.running = incarnation.paused = False
         incarnation.parked.clear()
-        before, self.current = self.current, incarnation
-        running = asyncio._get_running_loop()
+        previous_incarnation = self.current
+        self.current = incarnation
+        previous_loop = asyncio._get_running_loop()
         asyncio._set_running_loop(self)
         try:
             for task in list(incarnation.tasks):
                 incarnation.context.copy().run(task.kill)
         finally:
-            self.current = before
-            asyncio._set_running_loop(running)
+            self.current = previous_incarnation
+            asyncio._set_running_loop(previous_loop)
 
     # Running
 
@@ -256,7 +267,8 @@ class SimLoop(BaseLoop):
         if isinstance(future, asyncio.Future):
             main: asyncio.Future[T] = future
         else:
-            main = self.create_task(future if isinstance(future, Coroutine) else _as_coroutine(future), name="main")
+            coroutine = future if isinstance(future, Coroutine) else _as_coroutine(future)
+            main = self.create_task(coroutine, name="main")
         main.add_done_callback(self._on_main_done)
         self.run_forever()
         if self.failure is not None:
@@ -284,15 +296,15 @@ class SimLoop(BaseLoop):
             self._running = False
 
     def _run_steps(self) -> None:
-        take = self._scheduler.pop
+        pop_ready = self._scheduler.pop
         trace = self.trace
         recorded = trace.recorded
-        moved_at = self.steps
+        steps_at_time_advance = self.steps
         while not self._stopping:
-            handle = take()
+            handle = pop_ready()
             if handle is None:
                 self._advance_time()
-                moved_at = self.steps
+                steps_at_time_advance = self.steps
                 continue
             owner = handle.owner
             if handle._cancelled:
@@ -301,7 +313,8 @@ class SimLoop(BaseLoop):
                 if owner.paused:
                     owner.parked.append(handle)
                 continue
-            self.steps = steps = self.steps + 1
+            steps = self.steps + 1
+            self.steps = steps
             self.current = owner
             trace.value = hash((trace.value, handle.identity, handle.task, owner.index, self.virtual_s))
             if recorded is not None:
@@ -327,25 +340,25 @@ class SimLoop(BaseLoop):
                     {"message": f"error in {handle!r}", "exception": error, "handle": handle, "owner": owner}
                 )
             if steps % COLLECT_EVERY_STEPS == 0:
-                self._check_limits(steps, moved_at)
+                self._check_limits(steps, steps_at_time_advance)
         self.current = self.world
 
     def _advance_time(self) -> None:
         """Advances virtual time to the next timer, and makes all timers due at that time ready."""
         timers = self._timers
-        while timers and timers[0][2]._cancelled:
+        while timers and timers[0][_HANDLE]._cancelled:
             heapq.heappop(timers)
             self._timers_cancelled -= 1
         if not timers:
             raise Deadlock(f"nothing is ready and no timer is set\n{self.describe_waiting_tasks()}")
-        virtual_s = timers[0][0]
+        virtual_s = timers[0][_DEADLINE]
         if virtual_s > self.virtual_s_max:
             raise LimitReached(
                 f"exceeded the limit of {self.virtual_s_max} virtual seconds\n{self.describe_waiting_tasks()}"
             )
         self.virtual_s = virtual_s
         while True:
-            handle = heapq.heappop(timers)[2]
+            _, _, handle = heapq.heappop(timers)
             handle._scheduled = False
             owner = handle.owner
             if handle._cancelled:
@@ -354,15 +367,16 @@ class SimLoop(BaseLoop):
                 self._scheduler.add(handle)
             elif owner.paused:
                 owner.parked.append(handle)
-            if not timers or timers[0][0] > virtual_s:
+            if not timers or timers[0][_DEADLINE] > virtual_s:
                 return
 
-    def _check_limits(self, steps: int, moved_at: int) -> None:
+    def _check_limits(self, steps: int, steps_at_time_advance: int) -> None:
         gc.collect()
         if steps >= self.steps_max:
             raise LimitReached(f"exceeded the limit of {steps} steps\n{self.describe_waiting_tasks()}")
-        if steps - moved_at > STEPS_AT_ONE_TIME_MAX:
-            raise LimitReached(f"{steps - moved_at} steps without time moving\n{self.describe_waiting_tasks()}")
+        steps_at_one_time = steps - steps_at_time_advance
+        if steps_at_one_time > STEPS_AT_ONE_TIME_MAX:
+            raise LimitReached(f"{steps_at_one_time} steps without time moving\n{self.describe_waiting_tasks()}")
 
     def describe_waiting_tasks(self) -> str:
         return describe_waiting_tasks(self.incarnations)

@@ -57,9 +57,9 @@ class SimNet(NetworkFabric):
 
     def set_datagram_loss(self, source: str, target: str, probability: float, *, both: bool = True) -> None:
         """Overrides a link's datagram loss probability. TCP connections are not affected."""
-        for pair in ((source, target), (target, source))[: 2 if both else 1]:
-            self.link(*pair).loss_probability = probability
-            self._record_event(f"{pair[0]} to {pair[1]} loses {probability:.0%} of the datagrams")
+        for sender, receiver in _directions(source, target, both=both):
+            self.link(sender, receiver).loss_probability = probability
+            self._record_event(f"{sender} to {receiver} loses {probability:.0%} of the datagrams")
 
     def partition(self, *sides: Collection[str]) -> None:
         """Cuts every link between hosts on different sides, in both directions."""
@@ -98,9 +98,10 @@ class SimNet(NetworkFabric):
         return [end for end in self.ends if (end.host.name, end.pipe.target.host.name) in pairs]
 
     def _set_link_fault(self, source: str, target: str, both: bool, field: str, value: bool) -> None:
-        for pair in ((source, target), (target, source))[: 2 if both else 1]:
-            setattr(self.link(*pair), field, value)
-            self._record_event(f"{pair[0]} to {pair[1]} {'' if value else 'no longer '}{field}")
+        state = field if value else f"no longer {field}"
+        for sender, receiver in _directions(source, target, both=both):
+            setattr(self.link(sender, receiver), field, value)
+            self._record_event(f"{sender} to {receiver} {state}")
         if not value:
             self.resume_unblocked_pipes()
 
@@ -122,32 +123,28 @@ class SimNet(NetworkFabric):
         """Listens on the calling host. Raises OSError."""
         owner, host = self._calling_process()
         names = [name or ""] if name is None or isinstance(name, str) else list(name)
-        for one in names:
-            if self.resolve(host, one) is not host:
-                raise OSError(errno.EADDRNOTAVAIL, f"{one} is not an address of {host.name}")
+        for local_name in names:
+            if self.resolve(host, local_name) is not host:
+                raise OSError(errno.EADDRNOTAVAIL, f"{local_name} is not an address of {host.name}")
         if port == 0:
             port = host.next_ephemeral_port()
         elif port in host.listeners:
             raise OSError(errno.EADDRINUSE, f"Address already in use: {host.name}:{port}")
-        loopback_only = all(one in LOOPBACK_NAMES for one in names)
-        server = host.listeners[port] = SimServer(self, host, owner, factory, port, loopback_only=loopback_only)
+        loopback_only = all(local_name in LOOPBACK_NAMES for local_name in names)
+        server = SimServer(self, host, owner, factory, port, loopback_only=loopback_only)
+        host.listeners[port] = server
         return server
 
     async def create_connection(self, factory: Callable[[], P], name: str, port: int) -> tuple[SimTransport, P]:
         """Connects from the calling host. Raises OSError."""
         owner, local_host = self._calling_process()
         remote_host = self.resolve(local_host, name)
-        address = LOOPBACK if remote_host is local_host else local_host.address
-        client = SimTransport(
-            self,
-            local_host,
-            owner,
-            contextvars.copy_context(),
-            (address, local_host.next_ephemeral_port()),
-            (LOOPBACK if remote_host is local_host else remote_host.address, port),
-        )
-        dial = ConnectAttempt(self, client, remote_host, port)
-        await dial.wait_established()
+        is_local = remote_host is local_host
+        local = (LOOPBACK if is_local else local_host.address, local_host.next_ephemeral_port())
+        remote = (LOOPBACK if is_local else remote_host.address, port)
+        client = SimTransport(self, local_host, owner, contextvars.copy_context(), local, remote)
+        attempt = ConnectAttempt(self, client, remote_host, port)
+        await attempt.wait_established()
         if client.is_dropped:
             raise ConnectionResetError(errno.ECONNRESET, "Connection reset by peer")
         protocol = factory()
@@ -169,10 +166,12 @@ class SimNet(NetworkFabric):
         if self.resolve(local_host, name) is not local_host:
             raise OSError(errno.EADDRNOTAVAIL, f"{name} is not an address of {local_host.name}")
         if remote is not None:
-            remote_host = self.resolve(local_host, remote[0])
-            remote = (LOOPBACK if remote_host is local_host else remote_host.address, remote[1])
-        own = LOOPBACK if name and name in LOOPBACK_NAMES else local_host.address
-        return await self.datagrams.open(factory, owner, local_host, (own, port), remote, loopback=LOOPBACK)
+            remote_name, remote_port = remote
+            remote_host = self.resolve(local_host, remote_name)
+            remote_address = LOOPBACK if remote_host is local_host else remote_host.address
+            remote = (remote_address, remote_port)
+        address = LOOPBACK if name in LOOPBACK_NAMES else local_host.address
+        return await self.datagrams.open(factory, owner, local_host, (address, port), remote, loopback=LOOPBACK)
 
     def resolve_address(self, name: str) -> str:
         """Resolves a name from the calling host's point of view. Raises socket.gaierror."""
@@ -206,3 +205,8 @@ class SimNet(NetworkFabric):
     mend = heal_link  # The name in earlier releases.
     reset = reset_connections  # The name in earlier releases.
     slow = set_latency_factor  # The name in earlier releases.
+
+
+def _directions(source: str, target: str, *, both: bool) -> list[tuple[str, str]]:
+    """Returns the direction from `source` to `target`, and with `both` also the reverse one."""
+    return [(source, target), (target, source)] if both else [(source, target)]

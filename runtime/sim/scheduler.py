@@ -67,6 +67,7 @@ class RandomScheduler:
 
     def __init__(self, source: random.Random) -> None:
         self._lanes: list[SimHandle | deque[SimHandle]] = []
+        """The lanes that have ready work: a task's next step, or a host's nonempty callback queue."""
         self._random = source.random
 
     def add(self, handle: SimHandle) -> None:
@@ -90,6 +91,7 @@ class RandomScheduler:
             handle = chosen.popleft()
             if chosen:
                 return handle
+        # The lane is now empty. Moving the last lane into its place removes it in constant time.
         last = lanes.pop()
         if index < len(lanes):
             lanes[index] = last
@@ -101,9 +103,11 @@ class PriorityScheduler:
 
     def __init__(self, source: random.Random) -> None:
         self._lanes: list[tuple[float, int, SimHandle | deque[SimHandle], Incarnation | None]] = []
+        """A heap of (priority, sequence number, lane, owner). The owner is None for a task. Lower values run first."""
         self._random = source.random
         self._count = 0
         self._priorities: dict[int, float] = {}
+        """The priority of each lane. The key is a task's number, or the negated index of a queue's incarnation."""
 
     def add(self, handle: SimHandle) -> None:
         if handle.task:
@@ -132,6 +136,7 @@ class PriorityScheduler:
         # Entries of finished tasks are never removed. They are small, and task numbers are never reused.
         priority = self._priorities.get(key)
         if priority is None or self._random() < REDRAW_PROBABILITY:
-            priority = self._priorities[key] = self._random()
+            priority = self._random()
+            self._priorities[key] = priority
         self._count += 1
         heapq.heappush(self._lanes, (priority, self._count, lane, owner))

@@ -27,6 +27,7 @@ class SimTransport(DeterministicHash, asyncio.Transport):
     """The asyncio transport for one end of a simulated TCP connection."""
 
     pipe: Pipe
+    """The pipe that carries data from this transport to the peer."""
     back: Pipe
     """The pipe that carries data from the peer to this transport."""
 
@@ -53,23 +54,29 @@ class SimTransport(DeterministicHash, asyncio.Transport):
         self._on_lost = lost
         self._protocol: asyncio.BaseProtocol | None = None
         self._started = False
+        """Whether the protocol's `connection_made` has been called."""
         self._received: deque[bytes] = deque()
+        """The data that the kernel has received and the protocol has not read."""
         self._received_eof = False
+        """Whether a FIN has arrived that the protocol has not seen yet."""
         self._delivery_scheduled = False
         self._reading = True
         self._backlog: deque[bytes] = deque()
+        """The written data that does not fit into the window yet."""
         self._backlog_bytes = 0
-        self._high = WRITE_HIGH_BYTES
-        self._low = WRITE_HIGH_BYTES // 4
+        self._high_water_bytes = WRITE_HIGH_BYTES
+        self._low_water_bytes = WRITE_HIGH_BYTES // 4
         self._writing_paused = False
         self._eof_written = False
         self._closing = False
+        """Whether the transport was closed or has failed. It accepts no more writes, but may still send its backlog."""
         self._lost = False
+        """Whether an abort or the end of the backlog has scheduled `_connection_lost`, or that method has run."""
 
     def __repr__(self) -> str:
-        local = self.get_extra_info("sockname")
-        remote = self.get_extra_info("peername")
-        return f"<SimTransport {self.owner.name} {local[0]}:{local[1]} to {remote[0]}:{remote[1]}>"
+        local_address, local_port = self.get_extra_info("sockname")
+        remote_address, remote_port = self.get_extra_info("peername")
+        return f"<SimTransport {self.owner.name} {local_address}:{local_port} to {remote_address}:{remote_port}>"
 
     # Called by protocols
 
@@ -92,7 +99,7 @@ class SimTransport(DeterministicHash, asyncio.Transport):
                 payload = payload[available:]
         self._backlog.append(payload)
         self._backlog_bytes += len(payload)
-        if self._backlog_bytes > self._high and not self._writing_paused:
+        if self._backlog_bytes > self._high_water_bytes and not self._writing_paused:
             self._writing_paused = True
             self._call_protocol("pause_writing")
 
@@ -138,7 +145,7 @@ class SimTransport(DeterministicHash, asyncio.Transport):
         return self._backlog_bytes
 
     def get_write_buffer_limits(self) -> tuple[int, int]:
-        return self._low, self._high
+        return self._low_water_bytes, self._high_water_bytes
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         if high is None:
@@ -147,9 +154,9 @@ class SimTransport(DeterministicHash, asyncio.Transport):
             low = high // 4
         if not high >= low >= 0:
             raise ValueError(f"high ({high}) must be >= low ({low}) must be >= 0")
-        self._high = high
-        self._low = low
-        if self._backlog_bytes > self._high and not self._writing_paused:
+        self._high_water_bytes = high
+        self._low_water_bytes = low
+        if self._backlog_bytes > self._high_water_bytes and not self._writing_paused:
             self._writing_paused = True
             self._call_protocol("pause_writing")
 
@@ -266,14 +273,17 @@ class SimTransport(DeterministicHash, asyncio.Transport):
 
     def _flush(self) -> None:
         window = self._net.options.window_bytes
-        while self._backlog and (available := window - self.pipe.in_flight_bytes) > 0:
+        while self._backlog:
+            available = window - self.pipe.in_flight_bytes
+            if available <= 0:
+                break
             payload = self._backlog.popleft()
             if len(payload) > available:
                 self._backlog.appendleft(payload[available:])
                 payload = payload[:available]
             self._backlog_bytes -= len(payload)
             self.pipe.send(payload)
-        if self._writing_paused and self._backlog_bytes <= self._low:
+        if self._writing_paused and self._backlog_bytes <= self._low_water_bytes:
             self._writing_paused = False
             self._call_protocol("resume_writing")
         if not self._backlog and not self._lost:
@@ -291,10 +301,10 @@ class SimTransport(DeterministicHash, asyncio.Transport):
         self._received.append(data)
         self._schedule_delivery()
 
-    def on_control_segment(self, mark: ControlSegment) -> None:
+    def on_control_segment(self, segment: ControlSegment) -> None:
         if self.is_dropped:
             return
-        if mark is ControlSegment.RST:
+        if segment is ControlSegment.RST:
             self.fail_connection(ConnectionResetError(errno.ECONNRESET, "Connection reset by peer"))
         else:
             self._received_eof = True

@@ -34,6 +34,7 @@ class Link:
         self._options = options
         self._random = source
         self._free_at_s = 0.0
+        """The time at which the link has transmitted all earlier data, at its bandwidth."""
         self.loopback = loopback
         self.cut = False
         """If true, all traffic is dropped, including handshakes."""
@@ -68,8 +69,10 @@ class Link:
         probability = self.loss_probability
         if self.loopback or not probability:
             return False
-        packets = -(-size // self._options.mtu_bytes)
-        return self._random.random() >= (1.0 - probability) ** packets
+        mtu_bytes = self._options.mtu_bytes
+        packets = (size + mtu_bytes - 1) // mtu_bytes
+        delivery_probability = (1.0 - probability) ** packets
+        return self._random.random() >= delivery_probability
 
     def should_duplicate(self) -> bool:
         probability = self._options.datagram_double_probability
@@ -119,7 +122,7 @@ class PipeEnd(Protocol):
 
     def on_data(self, data: bytes) -> None: ...
 
-    def on_control_segment(self, mark: ControlSegment) -> None: ...
+    def on_control_segment(self, segment: ControlSegment) -> None: ...
 
     def fail_connection(self, error: OSError) -> None: ...
 
@@ -140,14 +143,15 @@ class NetworkFabric:
         self._by_address: dict[str, NetworkHost] = {}
         self._links: dict[tuple[str, str], Link] = {}
         self._pipes = 0
-        self._kernel = loop.world.context.copy()
+        self._kernel_context = loop.world.context.copy()
 
     def add_host(self, host: NetworkHost) -> None:
         if host.name in self._hosts:
             raise ValueError(f"host {host.name} already exists")
         number = len(self._hosts) + 1
         host.address = f"10.0.{number >> 8}.{number & 255}"
-        self._hosts[host.name] = self._by_address[host.address] = host
+        self._hosts[host.name] = host
+        self._by_address[host.address] = host
 
     def resolve(self, local_host: NetworkHost, name: str) -> NetworkHost:
         """Resolves a name or address to a host, as seen from `local_host`. Raises socket.gaierror."""
@@ -177,7 +181,7 @@ class NetworkFabric:
 
     def schedule_at(self, virtual_s: float, callback: Callable[..., object], *arguments: object) -> None:
         """Schedules kernel work, which belongs to no process, at a virtual time."""
-        self.loop.add_timer(virtual_s, callback, arguments, self._kernel)
+        self.loop.add_timer(virtual_s, callback, arguments, self._kernel_context)
 
     def next_pipe_number(self) -> int:
         self._pipes += 1
@@ -195,10 +199,12 @@ class Pipe:
         self._source = source
         self.target = target
         self._segments: deque[tuple[float, bytes | ControlSegment]] = deque()
+        """The segments in flight with their arrival times, in order."""
         self._last_due_s = 0.0
-        self._armed = False
+        self._is_arrival_scheduled = False
         self._ack_pending = False
         self._stalls = 0
+        """The number of stalls so far, by which a timeout recognizes that its own stall has ended."""
         self.stalled_at_s: float | None = None
         """The time at which delivery stalled, or None if it is not stalled."""
         self.in_flight_bytes = 0
@@ -222,7 +228,7 @@ class Pipe:
             due_s = self._last_due_s
         self._last_due_s = due_s
         self._segments.append((due_s, payload))
-        if not self._armed and self.stalled_at_s is None:
+        if not self._is_arrival_scheduled and self.stalled_at_s is None:
             self._schedule_arrival(due_s)
 
     def drop_in_flight(self) -> None:
@@ -234,7 +240,8 @@ class Pipe:
         self.in_flight_bytes -= size
         if not self._ack_pending and self._source.has_backlog:
             self._ack_pending = True
-            self._net.schedule_at(self._back.segment_arrival_s(self._net.loop.virtual_s, 0), self._acknowledge)
+            arrival_s = self._back.segment_arrival_s(self._net.loop.virtual_s, 0)
+            self._net.schedule_at(arrival_s, self._acknowledge)
 
     @property
     def is_blocked(self) -> bool:
@@ -248,15 +255,15 @@ class Pipe:
         now_s = self._net.loop.virtual_s
         stalled_s = now_s - self.stalled_at_s
         self.stalled_at_s = None
-        self._armed = True
+        self._is_arrival_scheduled = True
         self._net.schedule_at(now_s + self._link.retransmission_delay_s(stalled_s), self._on_arrival)
 
     def _schedule_arrival(self, due_s: float) -> None:
-        self._armed = True
+        self._is_arrival_scheduled = True
         self._net.schedule_at(due_s, self._on_arrival)
 
     def _on_arrival(self) -> None:
-        self._armed = False
+        self._is_arrival_scheduled = False
         segments = self._segments
         if not segments:
             return
@@ -267,8 +274,11 @@ class Pipe:
         target = self.target
         now_s = net.loop.virtual_s
         chunks: list[bytes] = []
-        while segments and segments[0][0] <= now_s:
-            payload = segments.popleft()[1]
+        while segments:
+            due_s, payload = segments[0]
+            if due_s > now_s:
+                break
+            segments.popleft()
             if isinstance(payload, bytes):
                 chunks.append(payload)
                 continue
@@ -277,8 +287,9 @@ class Pipe:
             net.loop.trace.mix_into_hash(self.number, payload.value)
             target.on_control_segment(payload)
         self._deliver(chunks)
-        if segments and not self._armed:
-            self._schedule_arrival(max(now_s, segments[0][0]))
+        if segments and not self._is_arrival_scheduled:
+            due_s, _ = segments[0]
+            self._schedule_arrival(max(now_s, due_s))
 
     def _deliver(self, pieces: list[bytes]) -> None:
         if pieces:

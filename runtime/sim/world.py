@@ -76,19 +76,19 @@ class SimHost(NetworkHost):
         self.disk = self._new_disk()
         self._net = net
         self._loop = world.loop
-        clocks = world.random_stream("clock", name)
+        clock_random = world.random_stream("clock", name)
         options = world.options
-        self.initial_rate = 1.0 + clocks.uniform(-options.clock_drift_max, options.clock_drift_max)
+        self.initial_rate = 1.0 + clock_random.uniform(-options.clock_drift_max, options.clock_drift_max)
         """The initial clock rate in host seconds per virtual second, chosen by the seed."""
         self.rate = self.initial_rate
         """The clock rate: host seconds per virtual second."""
         self.clock = SimClock(
             world.loop,
             rate=self.rate,
-            start_s=clocks.uniform(1e3, 1e5),
-            wall_offset_s=clocks.uniform(-options.clock_offset_s_max, options.clock_offset_s_max),
+            start_s=clock_random.uniform(1e3, 1e5),
+            wall_offset_s=clock_random.uniform(-options.clock_offset_s_max, options.clock_offset_s_max),
         )
-        self._clocks = clocks
+        self._clock_random = clock_random
         net.add_host(self)
 
     def __repr__(self) -> str:
@@ -110,9 +110,10 @@ class SimHost(NetworkHost):
             raise RuntimeError(f"{self.name} is already running")
         self.boots += 1
         self.powered = True
-        process = self.process = self._loop.add_incarnation(f"{self.name}#{self.boots}", self)
+        process = self._loop.add_incarnation(f"{self.name}#{self.boots}", self)
+        self.process = process
         process.rate = self.rate
-        process.offset_s = self._clocks.uniform(1e3, 1e5)
+        process.offset_s = self._clock_random.uniform(1e3, 1e5)
         self.record_event(f"boot {self.boots}")
         runtime = Runtime(
             clock=self.clock,
@@ -206,14 +207,14 @@ class SimHost(NetworkHost):
             self.disk.simulate_process_exit()
         if process is None:
             return
-        own = self._loop.current is process
+        is_called_by_process = self._loop.current is process
         # Do this before any `finally` block of the process runs, so that none reaches the disk or network.
         process.alive = process.running = False
         self._net.on_process_exit(self, process, power_lost=power_lost)
         self._loop.end_incarnation(process)
         if self.ended is not None and not self.ended.done():
             self.ended.set_result(None)
-        if own:
+        if is_called_by_process:
             raise HostCrashed(self.name)
 
     def _on_main_done(self, main: "asyncio.Task[None]") -> None:
