@@ -53,7 +53,9 @@ class ConfigsApi:
     async def describe(self, request: DescribeConfigsRequest, call: RequestContext) -> DescribeConfigsResponse:
         await self._node.refresh_catalog()
         response = DescribeConfigsResponse()
-        distinct = {(each.resource_type, each.resource_name): each async for each in call.pacer.each(request.resources)}
+        distinct = {}
+        async for resource in call.pacer.each(request.resources):
+            distinct[resource.resource_type, resource.resource_name] = resource
         for resource in distinct.values():
             # Yield to other clients, because a request may name thousands of resources.
             await asyncio.sleep(0)
@@ -94,17 +96,17 @@ class ConfigsApi:
         node = self._node
         record = node.catalog.brokers.get(node.id)
         addresses = ",".join(f"{name}://{address}" for name, address in record.addresses.items()) if record else ""
-        creates = str(config.auto_create_topics).lower()
+        auto_creates = str(config.auto_create_topics).lower()
         idle_ms = str(1000 * config.connections_idle_s_max)
         replicas = min(REPLICAS_MIN, len(node.numbers()))
         partitions = config.default_partitions
-        largest = config.request_bytes_max
-        own = (
+        request_bytes_max = config.request_bytes_max
+        settings = (
             ("advertised.listeners", ConfigType.LIST, addresses, "Addresses at which clients reach this broker."),
             (
                 "auto.create.topics.enable",
                 ConfigType.BOOLEAN,
-                creates,
+                auto_creates,
                 "Whether a topic is created automatically on first use.",
             ),
             (
@@ -116,49 +118,44 @@ class ConfigsApi:
             ("default.replication.factor", ConfigType.INT, replicas, "Minimum number of replicas per partition."),
             ("node.id", ConfigType.INT, node.id, "The broker's ID."),
             ("num.partitions", ConfigType.INT, partitions, "Default number of partitions for a new topic."),
-            ("socket.request.max.bytes", ConfigType.INT, largest, "Maximum request size in bytes."),
+            ("socket.request.max.bytes", ConfigType.INT, request_bytes_max, "Maximum request size in bytes."),
         )
         entries = [
             _broker_config_entry(name, kind, str(value), text, ConfigSource.BROKER_FILE)
-            for name, kind, value, text in own
+            for name, kind, value, text in settings
         ]
         entries += [
             _broker_config_entry(
-                each.broker_name,
-                each.type,
-                each.default,
-                f"Default for the topic setting {each.name}. {each.documentation}",
+                definition.broker_name,
+                definition.type,
+                definition.default,
+                f"Default for the topic setting {definition.name}. {definition.documentation}",
                 ConfigSource.DEFAULT,
             )
-            for each in DEFINITIONS.values()
-            if each.broker_name
+            for definition in DEFINITIONS.values()
+            if definition.broker_name
         ]
         return sorted(entries, key=lambda config: config.name)
 
     async def alter_configs(self, request: AlterConfigsRequest, call: RequestContext) -> AlterConfigsResponse:
         """Handles AlterConfigs. Omitted settings revert to their defaults."""
-        resources = [
-            (
-                resource,
-                [
-                    ConfigChange(each.name, ConfigOperation.SET, each.value)
-                    async for each in call.pacer.each(resource.configs)
-                ],
-            )
-            async for resource in call.pacer.each(request.resources)
-        ]
-        return AlterConfigsResponse(
-            responses=await self._alter_resources(resources, request.validate_only, call.pacer, keep=False)
-        )
+        resources = []
+        async for resource in call.pacer.each(request.resources):
+            changes = [
+                ConfigChange(config.name, ConfigOperation.SET, config.value)
+                async for config in call.pacer.each(resource.configs)
+            ]
+            resources.append((resource, changes))
+        responses = await self._alter_resources(resources, request.validate_only, call.pacer, keep=False)
+        return AlterConfigsResponse(responses=responses)
 
     async def incremental_alter_configs(
         self, request: IncrementalAlterConfigsRequest, call: RequestContext
     ) -> IncrementalAlterConfigsResponse:
         """Handles IncrementalAlterConfigs. Omitted settings are unchanged (KIP-339)."""
         resources = [(resource, resource.configs) async for resource in call.pacer.each(request.resources)]
-        return IncrementalAlterConfigsResponse(
-            responses=await self._alter_resources(resources, request.validate_only, call.pacer, keep=True)
-        )
+        responses = await self._alter_resources(resources, request.validate_only, call.pacer, keep=True)
+        return IncrementalAlterConfigsResponse(responses=responses)
 
     async def _alter_resources(
         self,
@@ -168,11 +165,13 @@ class ConfigsApi:
         *,
         keep: bool,
     ) -> list[AlterConfigsResponse.Response]:
+        """Alters each resource. With `keep`, the settings that no change names keep their values."""
         responses = []
         catalog_changes = CatalogChanges()
         for resource, changes in resources:
             # A list value has an entry for every few characters.
-            await pacer.count(1 + sum(1 + len(each.value or "") // 100 for each in changes[:CHANGES_MAX]))
+            entries = sum(1 + len(change.value or "") // 100 for change in changes[:CHANGES_MAX])
+            await pacer.count(1 + entries)
             outcome = await catalog_changes.run(self._alter_resource, resource, changes, validate_only, keep=keep)
             responses.append(AlterConfigsResponse.Response(*outcome, resource.resource_type, resource.resource_name))
         return responses
@@ -192,21 +191,23 @@ class ConfigsApi:
                 configs = apply_config_changes(topic.configs if keep else {}, changes)
             except ValueError as error:
                 return ErrorCode.INVALID_REQUEST, str(error)
-            new = dict(configs.items() - topic.configs.items())
-            if reason := config_validation_error(configs) or min_isr_error(len(self._node.numbers()), new):
+            changed = dict(configs.items() - topic.configs.items())
+            reason = config_validation_error(configs) or min_isr_error(len(self._node.numbers()), changed)
+            if reason:
                 return ErrorCode.INVALID_CONFIG, reason
             if validate_only:
                 return SUCCESS
-            answer = await self._node.propose_catalog_change(ConfigureTopic(name, topic.configs, configs))
-            if answer[0] is not ErrorCode.INVALID_UPDATE_VERSION:
-                return answer
+            code, message = await self._node.propose_catalog_change(ConfigureTopic(name, topic.configs, configs))
+            # After a concurrent change of the topic, the loop applies the changes to the new configuration.
+            if code is not ErrorCode.INVALID_UPDATE_VERSION:
+                return code, message
 
 
 def apply_config_changes(configs: Mapping[str, str], changes: Sequence[ConfigChange]) -> dict[str, str]:
     """Returns `configs` with `changes` applied, without validating names and values. Raises ValueError."""
     if len(changes) > CHANGES_MAX:
         raise ValueError(f"A resource can have at most {CHANGES_MAX} configuration changes.")
-    after = dict(configs)
+    updated = dict(configs)
     if len({change.name for change in changes}) < len(changes):
         raise ValueError("A configuration is named more than once.")
     for change in changes:
@@ -214,19 +215,19 @@ def apply_config_changes(configs: Mapping[str, str], changes: Sequence[ConfigCha
         operation = change.config_operation
         value = change.value
         if operation == ConfigOperation.DELETE:
-            after.pop(name, None)
+            updated.pop(name, None)
             continue
         if value is None:
             raise ValueError(f"{name} cannot be null.")
         if operation == ConfigOperation.SET:
-            after[name] = value
+            updated[name] = value
             continue
         definition = DEFINITIONS.get(name)
         if operation not in (ConfigOperation.APPEND, ConfigOperation.SUBTRACT) or definition is None:
             raise ValueError(f"Operation {operation} is not valid for {name}.")
         if definition.type is not ConfigType.LIST:
             raise ValueError(f"{name} is not a list.")
-        present = [part for part in after.get(name, definition.default).split(",") if part]
+        present = [part for part in updated.get(name, definition.default).split(",") if part]
         named = [part for part in value.split(",") if part]
         if operation == ConfigOperation.APPEND:
             known = set(present)
@@ -234,8 +235,8 @@ def apply_config_changes(configs: Mapping[str, str], changes: Sequence[ConfigCha
         else:
             removed = set(named)
             present = [part for part in present if part not in removed]
-        after[name] = ",".join(present)
-    return after
+        updated[name] = ",".join(present)
+    return updated
 
 
 def _topic_config_entry(definition: ConfigDefinition, configs: Mapping[str, str]) -> _ConfigEntry:

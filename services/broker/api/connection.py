@@ -82,7 +82,15 @@ class Listener(Protocol):
 
 
 class KafkaConnection(asyncio.BufferedProtocol):
-    """The server side of one Kafka client's connection."""
+    """The server side of one Kafka client's connection.
+
+    A connection serves requests until one of these events:
+
+    - `close_gracefully`: it answers the requests that it has received, and then closes (`_is_finishing`).
+    - The transport closes while a fault rule holds back an `acks=0` Produce: it executes the Produce requests at the
+      head of its queue, and then ends (`_is_draining`).
+    - The transport closes at any other time, or `abort`: it ends, which cancels the remaining requests (`_end`).
+    """
 
     def __init__(self, port: Listener) -> None:
         self._port = port
@@ -91,25 +99,33 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._host = ""
         self._peer = ""
         self._client = Client("", id(self), None, None)
-        self._waiting: deque[memoryview] = deque()
+        self._queued_frames: deque[memoryview] = deque()
+        """The complete requests that have not started."""
         self._in_flight: deque[asyncio.Future[list[Buffer] | None]] = deque()
         """Pending responses, in request order."""
         self._arrived = asyncio.Event()
         self._writable = asyncio.Event()
         self._writable.set()
         self._is_paused = False
+        """Whether reading is paused because too many requests or bytes are queued."""
         self._is_finishing = False
-        self._is_lost = False
+        """Whether the connection closes as soon as all received requests are answered."""
+        self._has_released_bytes = False
+        """Whether the connection has ended or was evicted. Its bytes then no longer count toward the port's total."""
         self._is_handling = False
+        """Whether the serving task is starting a request, which includes the wait for room in the write buffer."""
         self._request: KafkaClientRequest | None = None
         """The request that is being handled."""
         self._is_aborted = False
+        """Whether the broker has aborted the connection or closed it after an error. It then does not drain."""
         self._is_draining = False
         """Whether the client has left while a fault rule held back its `acks=0` records, which are still appended."""
         self.connected_s = 0.0
         self._last_active_s = 0.0
         self._partial_since_s = 0.0
-        self._held = 0
+        """The time from which the age of the partial request counts. A pause of reading restarts it."""
+        self._held_bytes = 0
+        """The bytes of the partial request, and of the complete requests that have not finished."""
         self._task: asyncio.Task[None] | None = None
         self._session: KafkaSession | None = None
 
@@ -157,7 +173,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._port.silent_connections.pop(self, None)
         if not self._frames.partial_bytes:
             self._partial_since_s = self._last_active_s
-        partial_bytes = self._frames.partial_bytes
+        previous_partial_bytes = self._frames.partial_bytes
         try:
             frames = self._frames.on_bytes_received(nbytes)
         except ValueError as error:
@@ -165,10 +181,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._finish_with_error(self._start_request(NO_API), MalformedMessage(str(error)))
             self.abort()
             return
-        self._adjust_held_bytes(self._frames.partial_bytes - partial_bytes + sum(map(len, frames)))
+        partial_bytes_change = self._frames.partial_bytes - previous_partial_bytes
+        complete_bytes = sum(map(len, frames))
+        self._adjust_held_bytes(partial_bytes_change + complete_bytes)
         if frames:
             self._partial_since_s = self._last_active_s
-            self._waiting += frames
+            self._queued_frames += frames
             self._arrived.set()
             self._update_backpressure()
         if self._port.held_bytes > 2 * HELD_BYTES_MAX:
@@ -184,7 +202,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def idle_s(self, now_s: float) -> float:
         """Returns the seconds since the last activity, or 0 while requests are in progress."""
-        return 0.0 if self._is_handling or self._in_flight or self._waiting else now_s - self._last_active_s
+        is_busy = self._is_handling or self._in_flight or self._queued_frames
+        return 0.0 if is_busy else now_s - self._last_active_s
 
     def limit_frames(self, *, is_limited: bool) -> None:
         """Applies or lifts the request size limit for a client that has not logged in."""
@@ -193,7 +212,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     # Internals
 
     def _drain_if_needed(self) -> None:
-        """Called if the transport is closing."""
+        """Starts to drain if the current request must outlast the connection. The transport must be closing."""
         if self._request is not None and self._request.outlasts_connection and not self._is_aborted:
             self._is_draining = True
 
@@ -210,23 +229,22 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._cancel_queued_requests()
 
     def _adjust_held_bytes(self, change: int) -> None:
-        if not self._is_lost:
-            self._held += change
+        if not self._has_released_bytes:
+            self._held_bytes += change
             self._port.held_bytes += change
 
     def _release_held_bytes(self) -> None:
-        self._adjust_held_bytes(-self._held)
-        self._is_lost = True
+        self._adjust_held_bytes(-self._held_bytes)
+        self._has_released_bytes = True
 
     def _update_backpressure(self) -> None:
         if self._transport is None or self._transport.is_closing():
             return
-        waiting = len(self._waiting)
-        is_full = (
-            waiting >= QUEUED_REQUESTS_MAX
-            or self._held - self._frames.partial_bytes >= QUEUED_BYTES_MAX
-            or (waiting > 0 and self._port.held_bytes > HELD_BYTES_MAX)
-        )
+        queued_requests = len(self._queued_frames)
+        complete_bytes = self._held_bytes - self._frames.partial_bytes
+        is_connection_full = queued_requests >= QUEUED_REQUESTS_MAX or complete_bytes >= QUEUED_BYTES_MAX
+        is_port_full = self._port.held_bytes > HELD_BYTES_MAX
+        is_full = is_connection_full or (is_port_full and queued_requests > 0)
         if is_full != self._is_paused:
             self._is_paused = is_full
             self._partial_since_s = asyncio.get_running_loop().time()
@@ -238,35 +256,40 @@ class KafkaConnection(asyncio.BufferedProtocol):
     async def _serve_requests(self) -> None:
         """Starts requests in order. A request blocks later ones until it completes or, for Produce, until its records
         have their position in the log.
+
+        The steps of a request are not separate methods, because each coroutine adds to the cost of every request.
         """
         assert self._transport is not None
         loop = asyncio.get_running_loop()
         try:
             while self._is_draining or not self._transport.is_closing():
-                if self._is_draining and not (self._waiting and self._api_key(self._waiting[0]) == PRODUCE):
+                # Wait for a request, unless the connection has served its last one.
+                if self._is_draining and not self._is_produce_next():
                     await self._wait_for_responses()
                     return
-                while not self._waiting:
+                while not self._queued_frames:
                     if self._is_finishing:
                         await self._wait_for_responses()
                         return
                     self._arrived.clear()
                     await self._arrived.wait()
+
+                # Execute the request when the earlier ones allow it.
                 self._is_handling = True
                 await self._writable.wait()
-                frame = self._waiting.popleft()
+                frame = self._queued_frames.popleft()
                 key = self._api_key(frame)
-                request = self._request = self._start_request(key)
-                overlaps = key == PRODUCE
+                request = self._start_request(key)
+                self._request = request
+                is_produce = key == PRODUCE
                 response: asyncio.Future[list[Buffer] | None]
                 try:
-                    if not overlaps:
-                        if self._in_flight:
-                            await self._wait_for_responses()
+                    if not is_produce and self._in_flight:
+                        await self._wait_for_responses()
                     elif len(self._in_flight) >= IN_FLIGHT_PRODUCES_MAX:
                         await asyncio.wait([self._in_flight[0]])
                     result = await self._handle_request(frame, request)
-                    if callable(result):
+                    if callable(result):  # A deferred response. The next request can start before it is ready.
                         response = loop.create_task(result(), name="kafka-request")
                     else:
                         response = loop.create_future()
@@ -285,29 +308,38 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 if request.outlasts_connection and self._transport.is_closing():
                     self._drain_if_needed()  # `connection_lost` may still be pending.
                 self._request = None
+
+                # Queue the response behind those of the earlier requests.
                 self._in_flight.append(response)
                 if response.done():
                     self._on_response_ready(len(frame), request, response)
                 else:
                     response.add_done_callback(partial(self._on_response_ready, len(frame), request))
                 self._is_handling = False
-                if not overlaps or len(frame) > LARGE_REQUEST_BYTES:
+                if not is_produce or len(frame) > LARGE_REQUEST_BYTES:
                     # Yield to other connections, even if the request did not block.
                     await asyncio.sleep(0)
         finally:
-            for response in self._in_flight:
-                response.cancel()
-            self._request = None
-            if self._is_draining:
-                self._task = None
-                self._end()
-            else:
-                self._transport.close()
+            self._stop_serving(self._transport)
+
+    def _is_produce_next(self) -> bool:
+        return bool(self._queued_frames) and self._api_key(self._queued_frames[0]) == PRODUCE
+
+    def _stop_serving(self, transport: asyncio.Transport) -> None:
+        """Cancels the pending responses and closes the connection, as the last step of the serving task."""
+        for response in self._in_flight:
+            response.cancel()
+        self._request = None
+        if self._is_draining:
+            self._task = None  # `_end` must not cancel the task that calls it.
+            self._end()
+        else:
+            transport.close()
 
     def _api_key(self, frame: memoryview) -> int:
         if self._session is not None and self._session.expects_token:
             return SASL_AUTHENTICATE
-        return frame[0] << 8 | frame[1]
+        return frame[0] << 8 | frame[1]  # The first field of the header, a big-endian 16-bit integer.
 
     def _start_request(self, key: int) -> KafkaClientRequest:
         request = KafkaClientRequest(self._port.operations, key, self._peer)
@@ -317,12 +349,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _cancel_queued_requests(self) -> None:
         """Reports the requests that a closed connection has received but not started."""
-        for _ in range(min(len(self._waiting), CANCELLED_BATCH_REQUESTS)):
-            frame = self._waiting.popleft()
+        for _ in range(min(len(self._queued_frames), CANCELLED_BATCH_REQUESTS)):
+            frame = self._queued_frames.popleft()
             request = self._start_request(self._api_key(frame))
             read_client_id(request, frame)
             request.finish(CANCELLED)
-        if self._waiting:
+        if self._queued_frames:
             asyncio.get_running_loop().call_soon(self._cancel_queued_requests)
 
     async def _wait_for_responses(self) -> None:
@@ -387,10 +419,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 return None if exchanged.error_code else [exchanged.auth_bytes]
             if len(frame) < REQUEST_HEADER.size:
                 raise MalformedMessage(f"a frame of {len(frame)} bytes")
-            if not session.admits(frame[0] << 8 | frame[1]):
+            api_key = frame[0] << 8 | frame[1]  # `_api_key`, inlined.
+            if not session.admits(api_key):
                 if request.operation is self._port.operations.unknown:
                     # The frame may be a misplaced SASL token, whose next bytes can belong to a password.
-                    request.add_resource(f"API {self._api_key(frame)}")
+                    request.add_resource(f"API {api_key}")
                 request.outcome = DENIED
                 self.abort()
                 return None
@@ -405,7 +438,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def evict(self, reason: str) -> None:
         """Aborts the connection and releases its `held_bytes` immediately."""
-        log.warning("%s: closing the connection", reason, extra={"client": self._host, "held_bytes": self._held})
+        log.warning("%s: closing the connection", reason, extra={"client": self._host, "held_bytes": self._held_bytes})
         self._release_held_bytes()
         self.abort()
 

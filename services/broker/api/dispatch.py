@@ -76,15 +76,15 @@ class Dispatcher:
         self.routes = {route.request.api.key: route for route in routes}
         self._handlers_with_faults = {key: route.handler_with(with_faults) for key, route in self.routes.items()}
         self._handlers_with_faults[API_VERSIONS] = with_faults(self._api_versions, self._api_versions)
-        self._versions = ApiVersionsResponse(
-            api_keys=[
-                ApiVersionsResponse.ApiKey(key, PRODUCE_VERSION_ADVERTISED if key == PRODUCE else first, last)
-                for key, (first, last), *_ in (
-                    *sorted(route.request.api for route in self.routes.values()),
-                    ApiVersionsRequest.api,
-                )
-            ]
-        )
+        apis = sorted(route.request.api for route in self.routes.values())
+        apis.append(ApiVersionsRequest.api)
+        advertised = []
+        for api in apis:
+            version_min, version_max = api.versions
+            if api.key == PRODUCE:
+                version_min = PRODUCE_VERSION_ADVERTISED
+            advertised.append(ApiVersionsResponse.ApiKey(api.key, version_min, version_max))
+        self._versions = ApiVersionsResponse(api_keys=advertised)
 
     async def dispatch(self, frame: memoryview, request: KafkaClientRequest, client: Client) -> EncodedResult:
         """Handles the request in `frame`. Raises MalformedMessage, and the handler's exceptions."""
@@ -94,17 +94,20 @@ class Dispatcher:
             request.admit()
             return await self._dispatch_api_versions(self._new_context(version, request, client), request, correlation)
         route = self.routes.get(key)
-        if route is None or not route.request.api.versions[0] <= version <= route.request.api.versions[1]:
-            if route is None:
-                request.add_resource(f"API {key} v{version}")
+        if route is None:
+            request.add_resource(f"API {key} v{version}")
             raise UnsupportedVersion(f"API {key} of version {version} is not served")
-        request.client_id, body = _parse_request_header(frame, is_flexible=version >= route.request.api.flexible)
+        api = route.request.api
+        version_min, version_max = api.versions
+        if not version_min <= version <= version_max:
+            raise UnsupportedVersion(f"API {key} of version {version} is not served")
+        request.client_id, body = _parse_request_header(frame, is_flexible=version >= api.flexible)
         message = None
         if key == PRODUCE or len(body) <= LARGE_REQUEST_BYTES:
             try:
                 message = decode(route.request, body, version, LARGE_REQUEST_ELEMENTS)
             except TooManyElements:
-                pass
+                pass  # A worker thread decodes it below.
         elif len(body) > OTHER_REQUEST_BYTES_MAX:
             raise MalformedMessage(f"a request of {len(body)} bytes is too large")
         if message is None:
@@ -139,7 +142,8 @@ class Dispatcher:
         )
 
     async def _api_versions(self, _: ApiVersionsRequest, call: RequestContext) -> ApiVersionsResponse:
-        if 0 <= call.version <= ApiVersionsRequest.api.versions[1]:
+        _version_min, version_max = ApiVersionsRequest.api.versions
+        if 0 <= call.version <= version_max:
             return self._versions
         return ApiVersionsResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, api_keys=self._versions.api_keys)
 
@@ -153,7 +157,8 @@ class Dispatcher:
         response = await handler(ApiVersionsRequest(), call)
         if response.error_code:
             request.record_response(response, 0)
-        return encode(response, 0 if response.error_code else call.version, _response_writer(correlation))
+        version = 0 if response.error_code else call.version
+        return encode(response, version, _response_writer(correlation))
 
 
 def _response_writer(correlation: int) -> MessageWriter:
@@ -186,9 +191,9 @@ def _encode_response(
 
 
 async def _encode_deferred_response(
-    request: KafkaClientRequest, later: DeferredResponse, version: int, correlation: int, pacer: RequestPacer
+    request: KafkaClientRequest, deferred: DeferredResponse, version: int, correlation: int, pacer: RequestPacer
 ) -> list[Buffer] | None:
-    response = await later()
+    response = await deferred()
     if pacer.entries > LARGE_PACED_ENTRIES:
         return await asyncio.get_running_loop().run_in_executor(
             None, _encode_response, request, response, version, correlation
@@ -208,11 +213,13 @@ def _parse_request_header(frame: memoryview, *, is_flexible: bool) -> tuple[str,
     try:
         (length,) = _INT16.unpack_from(frame, position)
         position += _INT16.size
-        client_id = str(frame[position : position + max(length, 0)], "utf-8")
-        position += max(length, 0)
+        end = position + max(length, 0)  # A null client ID has the length -1.
+        client_id = str(frame[position:end], "utf-8")
+        position = end
         if is_flexible:
+            tagged_field_count = frame[position]
             position += 1
-            if frame[position - 1]:
+            if tagged_field_count:
                 raise MalformedMessage("tagged fields in a request's header")
     except (struct.error, IndexError, UnicodeDecodeError) as error:
         raise MalformedMessage(f"a request's header: {error}") from error

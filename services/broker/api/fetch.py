@@ -33,6 +33,9 @@ FETCH_BYTES_MAX = 55 << 20
 """Maximum record bytes per response, regardless of the client's limit."""
 FINAL_EPOCH = -1
 """The fetch session epoch of a request that uses no fetch session."""
+INITIAL_EPOCH = 0
+"""The fetch session epoch of a request that opens a fetch session."""
+_INT32_MAX = (1 << 31) - 1
 
 _UNKNOWN = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
 _PartitionRequest = FetchRequest.Topic.Partition
@@ -45,6 +48,7 @@ class _FetchSession(msgspec.Struct):
     """A consumer's fetch session."""
 
     id: int
+    """The session's ID, or 0 for a request that uses no fetch session."""
     epoch: int
     partitions: dict[_Key, _PartitionRequest]
     reported_offsets: dict[_Key, tuple[int, int, int]]
@@ -73,16 +77,15 @@ class FetchApi:
             # An incremental fetch names only the partitions that have changed.
             client_request.add_names(name or topic_id for name, topic_id, _ in session.partitions)
         bytes_max = min(max(request.max_bytes, 0), FETCH_BYTES_MAX)
-        async with self._budget.reserve(
-            min(bytes_max, sum(each.partition_max_bytes for each in session.partitions.values()))
-        ):
-            reading = _PendingFetch(self._node, session.partitions, self._topic_names_by_id, request, bytes_max, call)
-            await reading.read_until_complete()
+        requested_bytes = sum(partition.partition_max_bytes for partition in session.partitions.values())
+        async with self._budget.reserve(min(bytes_max, requested_bytes)):
+            pending = _PendingFetch(self._node, session.partitions, self._topic_names_by_id, request, bytes_max, call)
+            await pending.read_until_complete()
         if client_request is not None:
-            client_request.may_have_errors = reading.has_errors
-            if reading.has_errors:
-                client_request.omits_successes = not all(each.error_code for each in reading.responses.values())
-        return await self._build_response(session, reading.responses, call.pacer)
+            client_request.may_have_errors = pending.has_errors
+            if pending.has_errors:
+                client_request.omits_successes = any(not result.error_code for result in pending.responses.values())
+        return await self._build_response(session, pending.responses, call.pacer)
 
     async def _resolve_session(
         self, request: FetchRequest, owner: str, pacer: RequestPacer
@@ -95,35 +98,37 @@ class FetchApi:
                 requested[topic.topic, topic.topic_id, partition.partition] = partition
                 if pacer.should_yield():
                     await asyncio.sleep(0)
-        found = self._sessions.get(request.session_id)
-        if found is not None and found.owner != owner:
-            found = None
-        if found is not None and request.session_epoch in (FINAL_EPOCH, 0):
-            del self._sessions[found.id]
+        session = self._sessions.get(request.session_id)
+        if session is not None and session.owner != owner:
+            session = None
+        if session is not None and request.session_epoch in (FINAL_EPOCH, INITIAL_EPOCH):
+            del self._sessions[session.id]
         if request.session_epoch == FINAL_EPOCH:
-            return _FetchSession(0, 0, requested, {})
-        if request.session_epoch == 0:
+            return _FetchSession(id=0, epoch=0, partitions=requested, reported_offsets={})
+        if request.session_epoch == INITIAL_EPOCH:
             while len(self._sessions) >= SESSIONS_MAX:
                 self._sessions.popitem(last=False)
-            session = _FetchSession(self._node.random.integer(1, 1 << 31), 1, requested, {}, owner)
+            session_id = self._node.random.integer(1, _INT32_MAX + 1)
+            session = _FetchSession(session_id, epoch=1, partitions=requested, reported_offsets={}, owner=owner)
             self._sessions[session.id] = session
             return session
-        if found is None:
+        if session is None:
             return ErrorCode.FETCH_SESSION_ID_NOT_FOUND
-        if request.session_epoch != found.epoch:
+        if request.session_epoch != session.epoch:
             return ErrorCode.INVALID_FETCH_SESSION_EPOCH
-        self._sessions.move_to_end(found.id)
-        found.epoch = found.epoch + 1 if found.epoch < (1 << 31) - 1 else 1
+        self._sessions.move_to_end(session.id)
+        session.epoch = session.epoch + 1 if session.epoch < _INT32_MAX else 1
         for forgotten in request.forgotten_topics_data:
             await pacer.count()
             async for number in pacer.each(forgotten.partitions):
-                found.partitions.pop((forgotten.topic, forgotten.topic_id, number), None)
-                found.reported_offsets.pop((forgotten.topic, forgotten.topic_id, number), None)
-        found.partitions.update(requested)
-        if len(found.partitions) > SESSION_PARTITIONS_MAX:
-            self._sessions.pop(found.id, None)
+                key = forgotten.topic, forgotten.topic_id, number
+                session.partitions.pop(key, None)
+                session.reported_offsets.pop(key, None)
+        session.partitions.update(requested)
+        if len(session.partitions) > SESSION_PARTITIONS_MAX:
+            self._sessions.pop(session.id, None)
             return ErrorCode.FETCH_SESSION_ID_NOT_FOUND
-        return found
+        return session
 
     async def _build_response(
         self, session: _FetchSession, results: dict[_Key, _PartitionResponse], pacer: RequestPacer
@@ -132,19 +137,14 @@ class FetchApi:
         for key, result in results.items():
             if pacer.should_yield():
                 await asyncio.sleep(0)
-            marks = (result.high_watermark, result.last_stable_offset, result.log_start_offset)
-            if (
-                session.id
-                and not result.records
-                and not result.error_code
-                and session.reported_offsets.get(key) == marks
-            ):
-                continue
-            session.reported_offsets[key] = marks
+            offsets = (result.high_watermark, result.last_stable_offset, result.log_start_offset)
+            is_empty = not result.records and not result.error_code
+            if session.id and is_empty and session.reported_offsets.get(key) == offsets:
+                continue  # An incremental response omits the unchanged partitions.
+            session.reported_offsets[key] = offsets
             name, topic_id, _ = key
-            topics.setdefault(
-                (name, topic_id), FetchResponse.Response(topic=name, topic_id=topic_id)
-            ).partitions.append(result)
+            topic = topics.setdefault((name, topic_id), FetchResponse.Response(topic=name, topic_id=topic_id))
+            topic.partitions.append(result)
             if result.records and session.id:
                 # Move partitions that returned records to the end, so that no partition starves.
                 session.partitions[key] = session.partitions.pop(key)
@@ -168,13 +168,14 @@ class _PendingFetch:
         self.responses: dict[_Key, _PartitionResponse] = {}
         self.has_errors = False
         """Whether any of `responses` has an error code."""
-        self._names = names
+        self._topic_names_by_id = names
         self._node = node
         self._requested = requested
         self._request = request
         self._bytes_left = bytes_max
-        self._size = 0
+        self._bytes_read = 0
         self._changed: dict[_Key, None] = {}
+        """The partitions that have had appends since the last read, as an ordered set."""
         self._appended = asyncio.Event()
 
     async def read_until_complete(self) -> None:
@@ -211,7 +212,7 @@ class _PendingFetch:
                 partition.watchers.discard(watch)
 
     def _can_complete(self) -> bool:
-        return self._size >= self._request.min_bytes or self.has_errors
+        return self._bytes_read >= self._request.min_bytes or self.has_errors
 
     def _on_append(self, key: _Key) -> None:
         self._changed[key] = None
@@ -221,12 +222,13 @@ class _PendingFetch:
         for key in keys:
             if self._pacer.should_yield():
                 await asyncio.sleep(0)
-            before = self.responses.get(key)
-            if before is not None and before.records:
+            previous = self.responses.get(key)
+            if previous is not None and previous.records:
                 continue
-            result = self.responses[key] = await self._read_partition(key, self._requested[key])
+            result = await self._read_partition(key, self._requested[key])
+            self.responses[key] = result
             size = sum(map(len, result.records))
-            self._size += size
+            self._bytes_read += size
             self._bytes_left -= size
 
     async def _read_partition(self, key: _Key, requested: _PartitionRequest) -> _PartitionResponse:
@@ -248,7 +250,8 @@ class _PendingFetch:
             return result
         end = stable if is_committed else log.end
         # The first batch is returned regardless of its size, or a consumer with small limits would stall.
-        if offset < end and (self._bytes_left > 0 or not self._size):
+        may_read_more = self._bytes_left > 0 or not self._bytes_read
+        if offset < end and may_read_more:
             limit = min(requested.partition_max_bytes, self._bytes_left)
             try:
                 result.records = list(await log.read(offset, limit, before=end))
@@ -266,15 +269,16 @@ class _PendingFetch:
     def _find_partition(self, key: _Key) -> Partition | ErrorCode:
         name, topic_id, number = key
         catalog = self._node.catalog
-        topic: Topic | None = catalog.topics.get(name or self._names.get(topic_id, ""))
-        if not name and (topic is None or topic.id != topic_id):
+        topic: Topic | None = catalog.topics.get(name or self._topic_names_by_id.get(topic_id, ""))
+        if not name and (topic is None or topic.id != topic_id):  # The cached name is missing or stale.
             topic = catalog.topic_by_id(topic_id)
-            self._names.pop(topic_id, None)
+            self._topic_names_by_id.pop(topic_id, None)
             if topic is not None:
-                self._names[topic_id] = topic.name
+                self._topic_names_by_id[topic_id] = topic.name
         # Every read passes this check, so it also covers fetch sessions and fetches that wait during a revocation.
         client = self._client
-        if client is not None and (topic or name) and not client.may_fetch(name if topic is None else topic.name):
+        topic_name = name if topic is None else topic.name  # Empty for an unknown topic ID.
+        if client is not None and topic_name and not client.may_fetch(topic_name):
             return ErrorCode.TOPIC_AUTHORIZATION_FAILED
         if topic is None:
             return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if topic_id == NO_UUID else ErrorCode.UNKNOWN_TOPIC_ID
@@ -289,6 +293,8 @@ def _aborted_transactions(
         return []
     last = max(header.base_offset + header.last_offset_delta for header, _ in iter_batches(b"".join(records)))
     return [
-        _PartitionResponse.AbortedTransaction(producer_id=each.producer_id, first_offset=each.first_offset)
-        for each in partition.producers.aborted_transactions(offset, last)
+        _PartitionResponse.AbortedTransaction(
+            producer_id=transaction.producer_id, first_offset=transaction.first_offset
+        )
+        for transaction in partition.producers.aborted_transactions(offset, last)
     ]

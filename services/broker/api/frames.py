@@ -32,15 +32,19 @@ class FrameReader:
     def __init__(self, frame_max: int) -> None:
         self._frame_min = FRAME_BYTES_MIN
         self._frame_max = frame_max
+        """The current size limit of a frame. Before a login, it is lower than the configured `_request_max`."""
         self._request_max = frame_max
         self._accepts_oversized = True
         self._scratch = shared_read_buffer(READ_BYTES)
         self._partial_frame = b""
+        """The start of an incomplete frame, including its length, unless it is large or oversized."""
         self._large_frame: memoryview | None = None
         """A large frame that is being received; its buffer grows as it is filled."""
         self._large_frame_size = 0
-        self._filled = 0
+        self._large_frame_filled = 0
+        """The bytes of `_large_frame` that have arrived."""
         self._oversized: OversizedProduceReader | None = None
+        """The reader of the oversized Produce request that is being received, or None."""
 
     def limit_to_login(self, *, is_limited: bool) -> None:
         """Applies or lifts the size limit for a client that has not logged in. Either way, SASL messages pass."""
@@ -52,10 +56,10 @@ class FrameReader:
     def partial_bytes(self) -> int:
         if self._oversized is not None:
             return self._oversized.held_bytes
-        return len(self._partial_frame) if self._large_frame is None else self._filled
+        return len(self._partial_frame) if self._large_frame is None else self._large_frame_filled
 
     def get_buffer(self) -> memoryview:
-        return self._scratch if self._large_frame is None else self._large_frame[self._filled :]
+        return self._scratch if self._large_frame is None else self._large_frame[self._large_frame_filled :]
 
     def on_bytes_received(self, count: int) -> list[memoryview]:
         """Returns the frames that the next `count` bytes complete. Raises ValueError for an invalid frame size."""
@@ -71,17 +75,19 @@ class FrameReader:
         while end - position >= _SIZE.size:
             (size,) = _SIZE.unpack_from(data, position)
             begin = position + _SIZE.size
-            if size > self._frame_max and self._accepts_oversized and view[begin : begin + 2] in (b"", b"\0", PRODUCE):
-                if end - begin < len(PRODUCE):
-                    break
-                position = begin + self._feed_oversized(
-                    OversizedProduceReader(size, self._frame_max), view[begin:], frames
-                )
-                continue
+            available = end - begin
+            if size > self._frame_max and self._accepts_oversized:
+                api_key = view[begin : begin + len(PRODUCE)]
+                if api_key == PRODUCE:
+                    reader = OversizedProduceReader(size, self._frame_max)
+                    position = begin + self._feed_oversized(reader, view[begin:], frames)
+                    continue
+                if PRODUCE.startswith(api_key):
+                    break  # The API key is incomplete, and may still be that of Produce.
             if not self._frame_min <= size <= self._frame_max:
                 raise ValueError(f"a frame of {size} bytes")
-            if end - begin < size:
-                if size > SMALL_FRAME_BYTES and end - begin >= ALLOCATE_AFTER_BYTES:
+            if available < size:
+                if size > SMALL_FRAME_BYTES and available >= ALLOCATE_AFTER_BYTES:
                     self._large_frame_size = size
                     self._large_frame = self._grow_buffer(view[begin:])
                     position = end
@@ -102,16 +108,18 @@ class FrameReader:
         return len(taken)
 
     def _advance_large_frame(self, frame: memoryview, count: int) -> list[memoryview]:
-        self._filled += count
-        if self._filled == self._large_frame_size:
+        self._large_frame_filled += count
+        if self._large_frame_filled == self._large_frame_size:
             self._large_frame = None
             return [frame]
-        if self._filled == len(frame):
+        if self._large_frame_filled == len(frame):
             self._large_frame = self._grow_buffer(frame)
         return []
 
-    def _grow_buffer(self, begun: memoryview) -> memoryview:
-        self._filled = len(begun)
-        grown = memoryview(bytearray(min(self._large_frame_size, max(2 * self._filled, SMALL_FRAME_BYTES))))
-        grown[: self._filled] = begun
+    def _grow_buffer(self, received: memoryview) -> memoryview:
+        self._large_frame_filled = len(received)
+        doubled_bytes = max(2 * self._large_frame_filled, SMALL_FRAME_BYTES)
+        capacity = min(self._large_frame_size, doubled_bytes)
+        grown = memoryview(bytearray(capacity))
+        grown[: self._large_frame_filled] = received
         return grown

@@ -59,25 +59,26 @@ class GroupOffsetsApi:
         pacer: RequestPacer,
     ) -> Callable[[str, int], ErrorCode]:
         """Adds the request's offsets to `command` and proposes it. Returns a lookup of each partition's error code."""
-        refused: dict[tuple[str, int], ErrorCode] = {}
+        rejected: dict[tuple[str, int], ErrorCode] = {}
         await self._node.refresh_catalog_if_unknown(
-            (topic.name, each.partition_index) for topic in request.topics for each in topic.partitions
+            (topic.name, partition.partition_index) for topic in request.topics for partition in topic.partitions
         )
         now_ms = self._node.now_ms()
         for topic in request.topics:
             await pacer.count()
-            known = self._node.catalog.topics.get(topic.name)
-            for each in topic.partitions:
+            catalog_topic = self._node.catalog.topics.get(topic.name)
+            for partition in topic.partitions:
                 await pacer.count()
-                metadata = each.committed_metadata or ""
-                if known is None or not 0 <= each.partition_index < len(known.shards):
-                    refused[topic.name, each.partition_index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                index = partition.partition_index
+                metadata = partition.committed_metadata or ""
+                if catalog_topic is None or not 0 <= index < len(catalog_topic.shards):
+                    rejected[topic.name, index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 elif len(metadata.encode()) > METADATA_BYTES_MAX:
-                    refused[topic.name, each.partition_index] = ErrorCode.OFFSET_METADATA_TOO_LARGE
+                    rejected[topic.name, index] = ErrorCode.OFFSET_METADATA_TOO_LARGE
                 else:
-                    offsets = command.topics.setdefault(topic.name, TopicOffsets(known.id, {}))
-                    offsets.partitions[each.partition_index] = Offset(
-                        each.committed_offset, each.committed_leader_epoch, metadata, now_ms, expires_ms
+                    offsets = command.topics.setdefault(topic.name, TopicOffsets(catalog_topic.id, {}))
+                    offsets.partitions[index] = Offset(
+                        partition.committed_offset, partition.committed_leader_epoch, metadata, now_ms, expires_ms
                     )
         try:
             error = self._validate_commit(command, request)
@@ -88,7 +89,7 @@ class GroupOffsetsApi:
             error = refusal.code
         except ReplicaError:
             error = ErrorCode.COORDINATOR_NOT_AVAILABLE
-        return lambda topic, partition: refused.get((topic, partition), error)
+        return lambda topic, partition: rejected.get((topic, partition), error)
 
     async def _discard_pending_offsets_of_deleted_topics(self, commit: CommitOffsets) -> None:
         """Removes the offsets that open transactions hold for deleted topics whose names `commit` uses.
@@ -97,12 +98,11 @@ class GroupOffsetsApi:
         transaction commits. An empty commit with the ID of the new topic removes them.
         """
         shard = self._node.shard_for_key(commit.group)
-        outdated = [
-            (producer_id, transaction.producer_epoch, name, pending.id)
-            for producer_id, transaction in shard.groups.transactions.items()
-            for name, pending in transaction.groups.get(commit.group, {}).items()
-            if name in commit.topics and commit.topics[name].id != pending.id
-        ]
+        outdated = []
+        for producer_id, transaction in shard.groups.transactions.items():
+            for name, pending in transaction.groups.get(commit.group, {}).items():
+                if name in commit.topics and commit.topics[name].id != pending.id:
+                    outdated.append((producer_id, transaction.producer_epoch, name, pending.id))
         if outdated:
             await self._node.catalog_shard.read_barrier()
         for producer_id, epoch, name, topic_id in outdated:
@@ -125,15 +125,14 @@ class GroupOffsetsApi:
 
     async def fetch(self, request: OffsetFetchRequest, call: RequestContext) -> OffsetFetchResponse:
         if call.version >= 8:
-            requested = {each.group_id: each async for each in call.pacer.each(request.groups)}
+            requested = {group.group_id: group async for group in call.pacer.each(request.groups)}
             groups = [
-                await self._fetch_group_offsets(each, request.require_stable, call.pacer)
-                async for each in call.pacer.each(requested.values())
+                await self._fetch_group_offsets(group, request.require_stable, call.pacer)
+                async for group in call.pacer.each(requested.values())
             ]
             return OffsetFetchResponse(groups=groups)
-        group = await self._fetch_group_offsets(
-            OffsetFetchRequest.Group(request.group_id, topics=request.topics), request.require_stable, call.pacer
-        )
+        group_request = OffsetFetchRequest.Group(request.group_id, topics=request.topics)
+        group = await self._fetch_group_offsets(group_request, request.require_stable, call.pacer)
         if group.error_code and call.version < 2:
             # These versions have no top-level error code.
             group.topics = await call.pacer.map_partitions(
@@ -145,27 +144,28 @@ class GroupOffsetsApi:
         self, request: OffsetFetchRequest.Group, require_stable: bool, pacer: RequestPacer
     ) -> OffsetFetchResponse.Group:
         name = request.group_id
-        answer = OffsetFetchResponse.Group(request.group_id)
+        response = OffsetFetchResponse.Group(request.group_id)
         try:
             records = self._coordinator.replicated_groups_for(name)
             # Another broker may already be the coordinator and have accepted newer offsets.
             await self._node.shard_for_key(name).read_barrier()
         except KafkaApiError as refusal:
-            answer.error_code = refusal.code
-            return answer
+            response.error_code = refusal.code
+            return response
         except ReplicaError:
-            answer.error_code = ErrorCode.NOT_COORDINATOR
-            return answer
+            response.error_code = ErrorCode.NOT_COORDINATOR
+            return response
         committed = records.groups.get(name, GroupRecord()).offsets
         await self._node.refresh_catalog_if_unknown((topic, 0) for topic in committed)
         # The copies keep the response consistent while it is built.
-        offsets = {
-            topic: each.partitions.copy()
-            for topic, each in committed.items()
-            if (known := self._node.catalog.topics.get(topic)) is not None and known.id == each.id
-        }
+        offsets = {}
+        for topic_name, topic_offsets in committed.items():
+            catalog_topic = self._node.catalog.topics.get(topic_name)
+            if catalog_topic is not None and catalog_topic.id == topic_offsets.id:
+                offsets[topic_name] = topic_offsets.partitions.copy()
         unstable = _partitions_with_pending_commits(records, name) if require_stable else frozenset()
-        await pacer.count(len(offsets) + len(unstable) + (len(records.transactions) if require_stable else 0))
+        scanned_transactions = len(records.transactions) if require_stable else 0
+        await pacer.count(len(offsets) + len(unstable) + scanned_transactions)
         requested = request.topics
         if requested is None:
             requested = [TopicPartitions(topic, list(offsets[topic])) async for topic in pacer.each(offsets)]
@@ -173,15 +173,17 @@ class GroupOffsetsApi:
         def describe(topic: str, number: int) -> OffsetFetchPartition:
             if (topic, number) in unstable:
                 return _no_offset(number, ErrorCode.UNSTABLE_OFFSET_COMMIT)
-            found = _no_offset(number)
-            if (offset := offsets.get(topic, {}).get(number)) is not None:
-                found.committed_offset = offset.offset
-                found.committed_leader_epoch = offset.leader_epoch
-                found.metadata = offset.metadata
-            return found
+            result = _no_offset(number)
+            offset = offsets.get(topic, {}).get(number)
+            if offset is not None:
+                result.committed_offset = offset.offset
+                result.committed_leader_epoch = offset.leader_epoch
+                result.metadata = offset.metadata
+            return result
 
-        answer.topics = await pacer.map_partitions(await _distinct_partitions(requested, pacer), describe)
-        return answer
+        distinct = await _distinct_partitions(requested, pacer)
+        response.topics = await pacer.map_partitions(distinct, describe)
+        return response
 
     async def delete(self, request: OffsetDeleteRequest, call: RequestContext) -> OffsetDeleteResponse:
         name = request.group_id
@@ -190,17 +192,20 @@ class GroupOffsetsApi:
             if record is None:
                 return OffsetDeleteResponse(error_code=ErrorCode.GROUP_ID_NOT_FOUND)
             revision = record.revision  # The command fails if the group has a new generation by then.
-            topics_read = await _subscribed_topics_of(self._coordinator.get_group(name), call.pacer)
-            if topics_read is None:
+            subscribed_names = await _subscribed_topics_of(self._coordinator.get_group(name), call.pacer)
+            if subscribed_names is None:
                 return OffsetDeleteResponse(error_code=ErrorCode.NON_EMPTY_GROUP)
-            unread = {
+            unsubscribed = {
                 topic.name: topic.partitions
                 async for topic in call.pacer.each(request.topics)
-                if topic.name not in topics_read
+                if topic.name not in subscribed_names
             }
-            stored = {topic: unread[topic] async for topic in call.pacer.each(unread) if topic in record.offsets}
+            stored = {
+                topic: unsubscribed[topic] async for topic in call.pacer.each(unsubscribed) if topic in record.offsets
+            }
             command = DeleteOffsets(name, revision, stored, FOREVER_MS)
-            if not await self._node.shard_for_key(name).propose(command):
+            is_deleted = await self._node.shard_for_key(name).propose(command)
+            if not is_deleted:
                 return OffsetDeleteResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS)
         except KafkaApiError as refusal:
             return OffsetDeleteResponse(error_code=refusal.code)
@@ -208,7 +213,7 @@ class GroupOffsetsApi:
             return OffsetDeleteResponse(error_code=ErrorCode.COORDINATOR_NOT_AVAILABLE)
         subscribed = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
         errors = await call.pacer.partition_errors(
-            request.topics, lambda topic, _: ErrorCode.NONE if topic in unread else subscribed
+            request.topics, lambda topic, _: ErrorCode.NONE if topic in unsubscribed else subscribed
         )
         return OffsetDeleteResponse(topics=errors)
 
@@ -243,7 +248,8 @@ async def _subscribed_topics_of(group: ConsumerGroup, pacer: RequestPacer) -> se
     if group.protocol_type != CONSUMER or not group.protocol:
         return None
     subscribed: set[str] = set()
-    for metadata in [member.protocols.get(group.protocol, b"") for member in group.members]:
+    subscriptions = [member.protocols.get(group.protocol, b"") for member in group.members]
+    for metadata in subscriptions:
         if (topics := subscribed_topics(metadata)) is None:
             return None
         subscribed |= topics

@@ -45,26 +45,33 @@ class GroupsApi:
 
     async def find_coordinator(self, request: FindCoordinatorRequest, call: RequestContext) -> FindCoordinatorResponse:
         keys = request.coordinator_keys if call.version >= 4 else [request.key]
-        found = [self._find_coordinator(key, request.key_type, call) async for key in call.pacer.each(keys)]
+        results = [self._find_coordinator(key, request.key_type, call) async for key in call.pacer.each(keys)]
         if call.version >= 4:
-            return FindCoordinatorResponse(coordinators=found)
-        (one,) = found
-        return FindCoordinatorResponse(0, one.error_code, one.error_message, one.node_id, one.host, one.port)
+            return FindCoordinatorResponse(coordinators=results)
+        (result,) = results
+        return FindCoordinatorResponse(
+            error_code=result.error_code,
+            error_message=result.error_message,
+            node_id=result.node_id,
+            host=result.host,
+            port=result.port,
+        )
 
     def _find_coordinator(self, key: str, key_type: int, call: RequestContext) -> FindCoordinatorResponse.Coordinator:
-        answer = FindCoordinatorResponse.Coordinator(key=key, node_id=-1, port=-1)
+        result = FindCoordinatorResponse.Coordinator(key=key, node_id=-1, port=-1)
         if key_type not in (GROUP, TRANSACTION):
-            answer.error_code = ErrorCode.INVALID_REQUEST
-            answer.error_message = f"no coordinator of type {key_type}"
-            return answer
+            result.error_code = ErrorCode.INVALID_REQUEST
+            result.error_message = f"no coordinator of type {key_type}"
+            return result
         broker = self._node.shard_leader(self._node.shard_for_key(key))
-        if broker is None or (address := call.advertised_address(broker, self._node.id)) is None:
-            answer.error_code = ErrorCode.COORDINATOR_NOT_AVAILABLE
-            answer.error_message = "the coordinator's shard currently has no leader"
-            return answer
-        answer.node_id = broker.id
-        answer.host, answer.port = split_address(address)
-        return answer
+        address = None if broker is None else call.advertised_address(broker, self._node.id)
+        if broker is None or address is None:
+            result.error_code = ErrorCode.COORDINATOR_NOT_AVAILABLE
+            result.error_message = "the coordinator's shard currently has no leader"
+            return result
+        result.node_id = broker.id
+        result.host, result.port = split_address(address)
+        return result
 
     async def join(self, request: JoinGroupRequest, call: RequestContext) -> JoinGroupResponse:
         try:
@@ -105,13 +112,11 @@ class GroupsApi:
             return LeaveGroupResponse(error_code=refusal.code)
         if call.version < 3:
             return LeaveGroupResponse(error_code=errors[0])
-        member = LeaveGroupResponse.Member
-        return LeaveGroupResponse(
-            members=[
-                member(each.member_id, each.group_instance_id, error)
-                async for each, error in call.pacer.each(zip(leaving, errors, strict=True))
-            ]
-        )
+        members = [
+            LeaveGroupResponse.Member(member.member_id, member.group_instance_id, error)
+            async for member, error in call.pacer.each(zip(leaving, errors, strict=True))
+        ]
+        return LeaveGroupResponse(members=members)
 
     async def describe(self, request: DescribeGroupsRequest, call: RequestContext) -> DescribeGroupsResponse:
         response = DescribeGroupsResponse()
@@ -124,21 +129,21 @@ class GroupsApi:
         return response
 
     def _describe_group(self, name: str) -> DescribeGroupsResponse.Group:
-        answer = DescribeGroupsResponse.Group(group_id=name)
+        result = DescribeGroupsResponse.Group(group_id=name)
         try:
             group = self._coordinator.get_group(name)
             records = self._coordinator.replicated_groups_for(name)
         except KafkaApiError as refusal:
-            answer.error_code = refusal.code
-            return answer
+            result.error_code = refusal.code
+            return result
         if group.is_idle and name not in records.groups:
-            answer.group_state = GroupState.DEAD
-            return answer
+            result.group_state = GroupState.DEAD
+            return result
         is_stable = group.state is GroupState.STABLE
-        answer.group_state = group.state
-        answer.protocol_type = group.protocol_type
-        answer.protocol_data = group.protocol if is_stable else ""
-        answer.members = [
+        result.group_state = group.state
+        result.protocol_type = group.protocol_type
+        result.protocol_data = group.protocol if is_stable else ""
+        result.members = [
             DescribeGroupsResponse.Group.Member(
                 member.id,
                 member.instance_id,
@@ -149,21 +154,20 @@ class GroupsApi:
             )
             for member in group.members
         ]
-        return answer
+        return result
 
     async def list_groups(self, request: ListGroupsRequest, call: RequestContext) -> ListGroupsResponse:
-        states = {each.lower() async for each in call.pacer.each(request.states_filter)}
-        types = {each.lower() async for each in call.pacer.each(request.types_filter)}
+        states = {name.lower() async for name in call.pacer.each(request.states_filter)}
+        types = {name.lower() async for name in call.pacer.each(request.types_filter)}
         if self._coordinator.is_loading:
             return ListGroupsResponse(error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
-        groups = self._coordinator.list_group_states() if not types or CLASSIC_GROUP_TYPE.lower() in types else {}
-        return ListGroupsResponse(
-            groups=[
-                ListGroupsResponse.Group(name, protocol_type, state, CLASSIC_GROUP_TYPE)
-                async for name, (protocol_type, state) in call.pacer.each(groups.items())
-                if not states or state.lower() in states
-            ]
-        )
+        includes_classic = not types or CLASSIC_GROUP_TYPE.lower() in types
+        groups = self._coordinator.list_group_states() if includes_classic else {}
+        response = ListGroupsResponse()
+        async for name, (protocol_type, state) in call.pacer.each(groups.items()):
+            if not states or state.lower() in states:
+                response.groups.append(ListGroupsResponse.Group(name, protocol_type, state, CLASSIC_GROUP_TYPE))
+        return response
 
     async def delete_groups(self, request: DeleteGroupsRequest, call: RequestContext) -> DeleteGroupsResponse:
         response = DeleteGroupsResponse()

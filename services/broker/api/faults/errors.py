@@ -88,20 +88,17 @@ async def _reject_added_partitions(
     request: transactions.AddPartitionsToTxnRequest, code: ErrorCode, pacer: RequestPacer
 ) -> Any:
     response = transactions.AddPartitionsToTxnResponse
-    return response(
-        results_by_transaction=[
-            response.ResultsByTransaction(
-                each.transactional_id, await pacer.partition_errors(each.topics, lambda *_: code)
-            )
-            async for each in pacer.each(request.transactions)
-        ],
-        results_by_topic_v3_and_below=await pacer.partition_errors(request.v3_and_below_topics, lambda *_: code),
-    )
+    by_transaction = []
+    async for transaction in pacer.each(request.transactions):
+        errors = await pacer.partition_errors(transaction.topics, lambda *_: code)
+        by_transaction.append(response.ResultsByTransaction(transaction.transactional_id, errors))
+    by_topic = await pacer.partition_errors(request.v3_and_below_topics, lambda *_: code)
+    return response(results_by_transaction=by_transaction, results_by_topic_v3_and_below=by_topic)
 
 
 async def _reject_topic_deletions(request: admin.DeleteTopicsRequest, code: ErrorCode, pacer: RequestPacer) -> Any:
     result = admin.DeleteTopicsResponse.Response
-    by_entry = [result(each.name, each.topic_id, code) async for each in pacer.each(request.topics)]
+    by_entry = [result(topic.name, topic.topic_id, code) async for topic in pacer.each(request.topics)]
     by_name = [result(name, error_code=code) async for name in pacer.each(request.topic_names)]
     return admin.DeleteTopicsResponse(responses=by_entry + by_name)
 
@@ -127,13 +124,13 @@ API_ERRORS: dict[type, ApiErrors] = {
         (ErrorCode.LEADER_NOT_AVAILABLE,),
         "topics",
         "topics",
-        simple(lambda each, code: admin.MetadataResponse.Topic(code, each.name, each.topic_id)),
+        simple(lambda topic, code: admin.MetadataResponse.Topic(code, topic.name, topic.topic_id)),
     ),
     admin.CreateTopicsRequest: _of_controller(
-        "topics", "topics", lambda each, code: admin.CreateTopicsResponse.Topic(each.name, error_code=code)
+        "topics", "topics", lambda topic, code: admin.CreateTopicsResponse.Topic(topic.name, error_code=code)
     ),
     admin.CreatePartitionsRequest: _of_controller(
-        "topics", "results", lambda each, code: admin.CreatePartitionsResponse.Result(each.name, code)
+        "topics", "results", lambda topic, code: admin.CreatePartitionsResponse.Result(topic.name, code)
     ),
     admin.DeleteTopicsRequest: ApiErrors(_CONTROLLER, _TIMEOUT, reject=_reject_topic_deletions),
     admin.AlterConfigsRequest: _of_controller("resources", "responses", _config_result),
@@ -173,7 +170,7 @@ API_ERRORS: dict[type, ApiErrors] = {
         _COORDINATOR,
         reject=_reject_offset_fetch,
         entries=Entries(
-            "groups", "groups", simple(lambda each, code: groups.OffsetFetchResponse.Group(each.group_id, [], code))
+            "groups", "groups", simple(lambda group, code: groups.OffsetFetchResponse.Group(group.group_id, [], code))
         ),
         entries_version=8,
     ),

@@ -65,12 +65,14 @@ class KafkaFaults:
             response = await handler(message, call)
             assert isinstance(response, FetchResponse)
             request.fault_profile = await describe_fetch(request, response, call.pacer)
-            if (fault := await injector.choose(request)) is not None:
+            fault = await injector.choose(request)
+            if fault is not None:
                 await _inject_into_fetch(request, response, call, fault)
             return response
         request.outlasts_connection = isinstance(message, ProduceRequest) and not message.acks
         request.fault_profile = await profile_of(message, call.pacer)
-        if (fault := await injector.choose(request)) is None:
+        fault = await injector.choose(request)
+        if fault is None:
             return await handler(message, call)
         try:
             if fault.kind == DELAY:
@@ -85,9 +87,10 @@ class KafkaFaults:
         if fault.kind == DROP_REQUEST:
             request.outcome = CANCELLED
             raise ConnectionDropped
-        if isinstance(message, ProduceRequest) and fault.kind in (ERROR, PARTIAL):
+        is_produce = isinstance(message, ProduceRequest)
+        if is_produce and fault.kind in (ERROR, PARTIAL):
             return await reject_batches(self._produce, handler, message, call, fault)
-        if fault.kind == ERROR or (fault.kind == ERROR_AFTER and not isinstance(message, ProduceRequest)):
+        if fault.kind == ERROR or (fault.kind == ERROR_AFTER and not is_produce):
             return await _fail(handler, message, request, call, fault)
         if fault.kind == REBALANCE and not self._remove_member(message):
             fault.withdraw()
@@ -160,15 +163,18 @@ async def _fail(
     """Produces `error` or `error-after` for the entries that the rule selects, and executes the others."""
     errors = API_ERRORS[type(message)]
     code = ErrorCode[fault.code]
-    if (entries := errors.entries_in(call.version)) is None:
-        if fault.kind == ERROR_AFTER and (failure := await _apply(handler, message, call, fault)) is not None:
-            return failure
+    entries = errors.entries_in(call.version)
+    if entries is None:
+        if fault.kind == ERROR_AFTER:
+            failure = await _apply(handler, message, call, fault)
+            if failure is not None:
+                return failure
         rejection: KafkaMessage = await errors.reject(message, code, call.pacer)
         return rejection
     selected: list[object] = []
     others: list[object] = []
     async for entry in call.pacer.each(getattr(message, entries.request_field)):
-        if any(map(fault.selects, request.names_in(entry))):
+        if any(fault.selects(name) for name in request.names_in(entry)):
             selected.append(entry)
         else:
             others.append(entry)
@@ -177,16 +183,19 @@ async def _fail(
         others = []
     failure = None
     if fault.kind == ERROR_AFTER:
-        failure = await _apply(handler, replace(message, **{entries.request_field: selected}), call, fault)
+        selected_message = replace(message, **{entries.request_field: selected})
+        failure = await _apply(handler, selected_message, call, fault)
     if others or isinstance(message, MetadataRequest):  # A Metadata response always lists the brokers.
-        response = await final_response(handler, replace(message, **{entries.request_field: others}), call)
+        other_message = replace(message, **{entries.request_field: others})
+        response = await final_response(handler, other_message, call)
     else:
         response = message.response()
     results = getattr(response, entries.response_field)
     if not others:
         results.clear()  # In Metadata version 0, an empty list stands for all topics.
     if failure is None:
-        results += [await entries.reject(each, code, call.pacer) async for each in call.pacer.each(selected)]
+        async for entry in call.pacer.each(selected):
+            results.append(await entries.reject(entry, code, call.pacer))
     else:
         results += getattr(failure, entries.response_field)
     return response
@@ -196,7 +205,8 @@ async def _apply(handler: Handler, message: Any, call: RequestContext, fault: Fa
     """Executes a request for `error-after`. If it fails by itself, withdraws the fault and returns the response."""
     response = await final_response(handler, message, call)
     assert response is not None
-    fault.is_applied = outcome_of_response(response, call.version)[0] in (OK, PARTLY_FAILED)
+    outcome, _, _ = outcome_of_response(response, call.version)
+    fault.is_applied = outcome in (OK, PARTLY_FAILED)
     if fault.is_applied:
         return None
     fault.withdraw()

@@ -24,16 +24,18 @@ async def reject_batches(
     rejected: dict[str, list[ProduceResponse.Partition]] = {}
     others: list[ByTopic[ProduceRequest.Partition]] = []
     async for topic in call.pacer.each(message.topic_data):
-        kept = []
+        accepted = []
         async for partition in call.pacer.each(topic.partitions):
             if (topic.name, partition.index) in failing:
-                rejected.setdefault(topic.name, []).append(api.reject_batch(topic.name, partition, code, call))
+                rejection = api.reject_batch(topic.name, partition, code, call)
+                rejected.setdefault(topic.name, []).append(rejection)
             else:
-                kept.append(partition)
-        if kept:
-            others.append(ByTopic(topic.name, kept))
+                accepted.append(partition)
+        if accepted:
+            others.append(ByTopic(topic.name, accepted))
     # The results are needed for the request log even if the producer gets none.
-    response = await final_response(handler, replace(message, topic_data=others, acks=message.acks or 1), call)
+    accepted_message = replace(message, topic_data=others, acks=message.acks or 1)
+    response = await final_response(handler, accepted_message, call)
     assert isinstance(response, ProduceResponse)
     async for result in call.pacer.each(response.responses):
         result.partitions += rejected.pop(result.name, ())
@@ -46,14 +48,14 @@ async def reject_batches(
 async def _failing_partitions(message: ProduceRequest, fault: Fault, pacer: RequestPacer) -> set[tuple[str, int]]:
     """Returns the partitions of the rule's topics. For `partial`, it returns the last half of them, rounded up."""
     selects_all = bool(message.transactional_id) and fault.selects(message.transactional_id)
-    selected = [
-        (topic.name, partition.index)
-        async for topic in pacer.each(message.topic_data)
-        if selects_all or fault.selects(topic.name)
-        async for partition in pacer.each(topic.partitions)
-    ]
-    # The order in a request depends on the client's hash tables.
-    return set(sorted(selected)[len(selected) // 2 :] if fault.kind == PARTIAL else selected)
+    selected = []
+    async for topic in pacer.each(message.topic_data):
+        if selects_all or fault.selects(topic.name):
+            selected += [(topic.name, partition.index) async for partition in pacer.each(topic.partitions)]
+    if fault.kind != PARTIAL:
+        return set(selected)
+    selected.sort()  # The order in a request depends on the client's hash tables.
+    return set(selected[len(selected) // 2 :])
 
 
 async def hide_appends(message: ProduceRequest, response: ProduceResponse, fault: Fault, pacer: RequestPacer) -> None:

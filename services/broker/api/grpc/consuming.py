@@ -51,12 +51,14 @@ async def consume(
     await node.refresh_catalog()
     topic = find_topic(node, request.topic)
     cursors = []
-    for number in dict.fromkeys(request.partitions) or range(len(topic.shards)):
+    numbers = dict.fromkeys(request.partitions) or range(len(topic.shards))
+    for number in numbers:
         if number >= len(topic.shards):
             raise GrpcStatusError(StatusCode.NOT_FOUND, f"{topic.name} has no partition {number}")
         partition = _local_partition(node, topic, number)
         end = partition.last_stable_offset if request.until_end else None
-        cursors.append(_PartitionCursor(number, await _start_offset(request, partition), end))
+        start = await _start_offset(request, partition)
+        cursors.append(_PartitionCursor(number, start, end))
     changed = asyncio.Event()
     watched: set[Partition] = set()
     try:
@@ -70,7 +72,7 @@ async def consume(
                 partition.watchers.add(changed.set)
                 watched.add(partition)
                 async for response in _read_available(partition, cursor, unpacker):
-                    changed.set()
+                    changed.set()  # More records may be available, so the next round must not wait.
                     yield response
             cursors = [cursor for cursor in cursors if cursor.end is None or cursor.position < cursor.end]
             if cursors:
@@ -96,19 +98,22 @@ async def _read_available(
 ) -> AsyncIterator[pb.ConsumeResponse]:
     """Yields the next available records and advances the cursor. Raises GrpcStatusError and LogCorrupted."""
     end = partition.last_stable_offset if cursor.end is None else cursor.end
-    first = cursor.position = max(cursor.position, partition.log.start)
-    is_empty = True
-    while is_empty and cursor.position < end:
-        data = memoryview(b"".join(await partition.log.read(cursor.position, READ_BYTES, end)))
+    first = max(cursor.position, partition.log.start)
+    cursor.position = first
+    has_yielded = False
+    while not has_yielded and cursor.position < end:
+        parts = await partition.log.read(cursor.position, READ_BYTES, end)
+        data = memoryview(b"".join(parts))
         if not data:
             # Compaction has removed all records up to the end.
             cursor.position = end
         aborted = partition.producers.aborted_transactions(first, partition.log.end)
         for header, start in iter_batches(data):
             if not header.is_control and not is_aborted(header, aborted):
-                async for record in _decode_records(partition, header, data[start : start + header.size], unpacker):
+                batch = data[start : start + header.size]
+                async for record in _decode_records(partition, header, batch, unpacker):
                     if record.offset >= first:
-                        is_empty = False
+                        has_yielded = True
                         yield pb.ConsumeResponse(
                             partition=cursor.number,
                             offset=record.offset,
@@ -122,10 +127,13 @@ async def _read_available(
 
 def is_aborted(header: BatchHeader, aborted: Sequence[AbortedTransaction]) -> bool:
     """Returns whether a batch belongs to one of the aborted transactions."""
-    return header.is_transactional and any(
-        each.producer_id == header.producer_id and each.first_offset <= header.base_offset <= each.last_offset
-        for each in aborted
-    )
+    if not header.is_transactional:
+        return False
+    for transaction in aborted:
+        is_same_producer = transaction.producer_id == header.producer_id
+        if is_same_producer and transaction.first_offset <= header.base_offset <= transaction.last_offset:
+            return True
+    return False
 
 
 async def _decode_records(
@@ -136,14 +144,16 @@ async def _decode_records(
         items = 0
         for record in decode_records(payload, header):
             yield record
-            if (items := items + 1 + len(record.headers)) >= ITEMS_PER_YIELD:
+            items += 1 + len(record.headers)
+            if items >= ITEMS_PER_YIELD:
                 items = 0
                 await asyncio.sleep(0)
     except ChecksumMismatch as error:
         raise GrpcStatusError(StatusCode.UNAVAILABLE, f"offset {header.base_offset}: {error}") from error
     except MalformedMessage as error:
         last = header.base_offset + header.last_offset_delta
-        where = f"offsets {header.base_offset} to {last} of partition {partition.key[1]}"
+        _, number = partition.key
+        where = f"offsets {header.base_offset} to {last} of partition {number}"
         raise GrpcStatusError(
             StatusCode.DATA_LOSS, f"cannot decode {where}: {error}; resume from {last + 1}"
         ) from error

@@ -60,19 +60,21 @@ class GroupServicer(GroupsServicer):
             reasons=group.reasons,
             rebalances=[
                 pb.Rebalance(
-                    generation=each.generation,
-                    began_ms=each.ended_ms - each.took_ms,
-                    ended_ms=each.ended_ms,
-                    reasons=each.reasons,
+                    generation=rebalance.generation,
+                    began_ms=rebalance.ended_ms - rebalance.took_ms,
+                    ended_ms=rebalance.ended_ms,
+                    reasons=rebalance.reasons,
                 )
-                for each in record.rebalances
+                for rebalance in record.rebalances
             ],
         )
+        # An assigned partition without a commit has the offset -1 and the commit time 0.
         offsets = dict.fromkeys(self._assigned_partitions(view), (-1, 0))
         for topic, committed in record.offsets.items():
-            for number, each in committed.partitions.items():
-                offsets[topic, number] = each.offset, each.committed_ms
-        visible = {topic for topic in {topic for topic, _ in offsets} if visibility.may_describe(TOPIC, topic)}
+            for number, commit in committed.partitions.items():
+                offsets[topic, number] = commit.offset, commit.committed_ms
+        topics = {topic for topic, _ in offsets}
+        visible = {topic for topic in topics if visibility.may_describe(TOPIC, topic)}
         for (topic, number), (offset, committed_ms) in sorted(offsets.items()):
             if topic in visible:
                 lag = self._lag(topic, number, offset)
@@ -86,14 +88,19 @@ class GroupServicer(GroupsServicer):
         for member in view.group.members:
             assignment = assigned_partitions(member.assignment) or {}
             for name, numbers in assignment.items():
-                if (topic := self._node.catalog.topics.get(name)) is not None:
-                    yield from ((name, number) for number in set(numbers) if 0 <= number < len(topic.shards))
+                topic = self._node.catalog.topics.get(name)
+                if topic is None:
+                    continue
+                for number in set(numbers):
+                    if 0 <= number < len(topic.shards):
+                        yield name, number
 
     def _lag(self, topic: str, number: int, offset: int) -> int:
+        """Returns the distance from the committed offset to the log's end, or the log's length without a commit."""
         if offset >= 0:
             return max(0, self._node.log_end_offset(topic, number) - offset)
-        found = self._node.catalog.topics.get(topic)
-        if found is None or not 0 <= number < len(found.shards):
+        catalog_topic = self._node.catalog.topics.get(topic)
+        if catalog_topic is None or not 0 <= number < len(catalog_topic.shards):
             return 0
-        partition = self._node.shards[found.shards[number]].partitions.get(found.id, number)
+        partition = self._node.shards[catalog_topic.shards[number]].partitions.get(catalog_topic.id, number)
         return 0 if partition is None else partition.log.end - partition.log.start

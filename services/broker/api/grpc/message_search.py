@@ -22,7 +22,7 @@ SCANNED_MESSAGES_MAX = 20_000
 READ_MESSAGES_MAX = 500
 MESSAGE_US = 10
 """The estimated time to examine a message."""
-STATES = {each.name.lower(): each for each in MessageState}
+STATES = {state.name.lower(): state for state in MessageState}
 
 
 async def search_messages(
@@ -34,28 +34,35 @@ async def search_messages(
     queue = await queues.get_queue(request.queue)
     limit, excerpt_bytes = response_limits(request)
     is_search = bool(request.contains or request.state)
-    numbers = _message_numbers(queue, request.first_id, (SCANNED_MESSAGES_MAX if is_search else limit) + 1)
+    scanned_max = SCANNED_MESSAGES_MAX if is_search else limit
+    numbers = _message_numbers(queue, request.first_id, scanned_max + 1)  # The extra number becomes `next_id`.
     loop = asyncio.get_running_loop()
     yielder = CooperativeYielder()
     response = pb.ListMessagesResponse()
     until_s = loop.time() + SEARCH_S
     scanned = 0
-    end = min(len(numbers), SCANNED_MESSAGES_MAX if is_search else limit)
+    end = min(len(numbers), scanned_max)
     while scanned < end and len(response.messages) < limit and loop.time() < until_s:
-        part = numbers[scanned : min(end, scanned + READ_MESSAGES_MAX)]
-        wanted = [each for each in part if not request.state or _state(queue, each, now_ms) is STATES[request.state]]
-        bodies = await _read_first_bodies(queues, request.queue, queue.record, wanted)
-        last = part[-1] if len(bodies) == len(wanted) else wanted[len(bodies) - 1]
-        for number, body in zip(wanted, bodies, strict=False):
-            if body is not None and _contains(queue.record, number, body, request.contains):
-                if (state := _state(queue, number, now_ms)) is not None:
-                    response.messages.append(_convert(queue, number, state, body, excerpt_bytes))
-                if len(response.messages) == limit:
-                    last = number
-                    break
-        scanned += part.index(last) + 1
-        await yielder.record_work(MESSAGE_US * len(part))
-    await _add_groups(queue.record, [each for each in response.messages if each.id not in queue.record.messages])
+        batch = numbers[scanned : min(end, scanned + READ_MESSAGES_MAX)]
+        candidates = batch
+        if request.state:
+            candidates = [number for number in batch if _state(queue, number, now_ms) is STATES[request.state]]
+        bodies = await _read_first_bodies(queues, request.queue, queue.record, candidates)
+        has_read_all = len(bodies) == len(candidates)
+        last_scanned = batch[-1] if has_read_all else candidates[len(bodies) - 1]
+        for number, body in zip(candidates, bodies, strict=False):
+            if body is None or not _contains(queue.record, number, body, request.contains):
+                continue
+            state = _state(queue, number, now_ms)
+            if state is not None:  # The message may have been deleted during the read.
+                response.messages.append(_convert(queue, number, state, body, excerpt_bytes))
+            if len(response.messages) == limit:
+                last_scanned = number
+                break
+        scanned += batch.index(last_scanned) + 1
+        await yielder.record_work(MESSAGE_US * len(batch))
+    without_record = [message for message in response.messages if message.id not in queue.record.messages]
+    await _add_groups(queue.record, without_record)
     response.scanned = scanned
     if scanned < len(numbers):
         response.next_id = numbers[scanned]
@@ -68,8 +75,10 @@ def _message_numbers(queue: Queue, first: int, count: int) -> list[int]:
     first_word = first // WORD_BITS
     offsets = IdSet({index: word for index, word in queue.live.words.items() if index >= first_word})
     copied_offsets = set(copies.values())
-    original = (each for each in offsets if each >= first and each not in copied_offsets)
-    return list(islice(heapq.merge(original, sorted(each for each in copies if each >= first)), count))
+    uncopied_numbers = (offset for offset in offsets if offset >= first and offset not in copied_offsets)
+    copied_numbers = sorted(number for number in copies if number >= first)
+    numbers = heapq.merge(uncopied_numbers, copied_numbers)
+    return list(islice(numbers, count))
 
 
 def _state(queue: Queue, number: int, now_ms: int) -> MessageState | None:
@@ -77,7 +86,8 @@ def _state(queue: Queue, number: int, now_ms: int) -> MessageState | None:
     if (message := queue.record.messages.get(number)) is not None:
         is_delayed = message.state is MessageState.BEHIND and message.deadline_ms > now_ms
         return MessageState.DELAYED if is_delayed else message.state
-    if queue.record.copies.get(number, number) not in queue.live:
+    offset = queue.record.copies.get(number, number)
+    if offset not in queue.live:
         return None
     return MessageState.BEHIND if queue.plain_priority(number) is None else MessageState.READY
 
@@ -93,8 +103,10 @@ async def _read_first_bodies(
             break  # Bodies are read in the order of their offsets.
         deliveries.append(Delivery(number, offset, 0, 0, 0, queue_id=queue.id))
     records = await queues.read_bodies(name, deliveries, READ_BYTES)
-    last = max(records, default=None)
-    return [records.get(each.offset) for each in deliveries if last is None or each.offset <= last]
+    if records:  # The read may have stopped at its size limit.
+        last_offset = max(records)
+        deliveries = [delivery for delivery in deliveries if delivery.offset <= last_offset]
+    return [records.get(delivery.offset) for delivery in deliveries]
 
 
 def _contains(queue: QueueRecord, number: int, record: KafkaRecord, part: bytes) -> bool:
@@ -137,7 +149,7 @@ def _convert(
 
 async def _add_groups(queue: QueueRecord, messages: Sequence[pb.StoredMessage]) -> None:
     """Sets the groups of blocked messages without a `MessageRecord`. The queue names only a group's last message."""
-    unknown = [each for each in messages if each.state == "behind" and not each.group]
+    unknown = [message for message in messages if message.state == "behind" and not message.group]
     groups = {last: group for group, last in queue.groups.items()} if unknown else {}
     yielder = CooperativeYielder()
     for message in reversed(unknown):
@@ -146,4 +158,5 @@ async def _add_groups(queue: QueueRecord, messages: Sequence[pb.StoredMessage]) 
             number = queue.followers.get(number)
             if yielder.should_yield(1):
                 await asyncio.sleep(0)
-        message.group = groups[message.id] = "" if number is None else groups[number]
+        message.group = "" if number is None else groups[number]
+        groups[message.id] = message.group  # The search for an earlier message of the group can stop here.

@@ -88,7 +88,8 @@ class QueueServicer(QueuesServicer):
                 raise invalid_argument(reason)
             return replace(definition, tags=tags)
 
-        return self._queue_to_proto(request.queue, await self._queues.redefine(request.queue, change))
+        queue = await self._queues.redefine(request.queue, change)
+        return self._queue_to_proto(request.queue, queue)
 
     @map_errors_to_status
     async def StartMove(self, request: pb.StartMoveRequest, context: CallContext) -> pb.MoveTask:  # noqa: N802
@@ -102,13 +103,16 @@ class QueueServicer(QueuesServicer):
         else:
             sources = await self._queues.dead_letter_sources(request.queue)
             require_source_grants(context, sources)
-            allowed_sources = None if caller_of_call(context).allows("write", None, "queue") else sources
+            may_write_all_queues = caller_of_call(context).allows("write", None, "queue")
+            if not may_write_all_queues:
+                allowed_sources = sources
         task = await self._queues.start_move(request.queue, request.destination, request.rate, allowed_sources)
         return _task_to_proto(task)
 
     @map_errors_to_status
     async def CancelMove(self, request: pb.QueueRequest, context: CallContext) -> pb.MoveTask:  # noqa: N802
-        task = (await self._queues.get_queue(request.queue)).record.running_move
+        queue = await self._queues.get_queue(request.queue)
+        task = queue.record.running_move
         if task is None:
             raise CommandRefused("NO_MOVE", request.queue)
         return _task_to_proto(await self._queues.cancel_move(request.queue, task.id))
@@ -137,16 +141,21 @@ class QueueServicer(QueuesServicer):
         if request.sqs_messages:
             return await self._send_sqs_messages(request, context)
         records, options = _parse_outgoing_messages(request.messages, self._node.now_ms())
-        attributes = (await self._queues.get_cached_queue(request.queue)).record.attributes
+        queue = await self._queues.get_cached_queue(request.queue)
+        attributes = queue.record.attributes
         if request.sqs_rules:
             try:
                 records, options = sqs_rules.convert_records(attributes, context, records, options)
             except GrpcStatusError:  # The sender discards a rejected message, so stale settings must not decide.
-                attributes = (await self._queues.get_queue(request.queue)).record.attributes
+                queue = await self._queues.get_queue(request.queue)
+                attributes = queue.record.attributes
                 records, options = sqs_rules.convert_records(attributes, context, records, options)
         if attributes:
-            pairs = zip(options or [_DEFAULT_OPTIONS] * len(records), records, strict=True)
-            options = [apply_queue_defaults(attributes, each, record.value or b"") for each, record in pairs]
+            requested_options = options or [_DEFAULT_OPTIONS] * len(records)
+            options = [
+                apply_queue_defaults(attributes, requested, record.value or b"")
+                for requested, record in zip(requested_options, records, strict=True)
+            ]
         return pb.SendResponse(ids=await self._queues.send(request.queue, records, options))
 
     @map_errors_to_status
@@ -198,10 +207,13 @@ class QueueServicer(QueuesServicer):
         receipts = await self._parse_receipts(request.queue, request.receipts)
         lease_ms = min(request.lease_ms, DURATION_MS_MAX)
         if request.reacquire:
-            record = (await self._queues.get_cached_queue(request.queue)).record
-            updates = [LeaseUpdate(each.number, each.lease, lease_ms or record.settings.lease_ms) for each in receipts]
-            outcomes = zip(receipts, await self._queues.update_leases(request.queue, record.id, updates), strict=True)
-            return pb.SettleResponse(lost_ids=[each.number for each, result in outcomes if result != LeaseOutcome.DONE])
+            queue = await self._queues.get_cached_queue(request.queue)
+            lease_ms = lease_ms or queue.record.settings.lease_ms
+            updates = [LeaseUpdate(receipt.number, receipt.lease, lease_ms) for receipt in receipts]
+            outcomes = await self._queues.update_leases(request.queue, queue.record.id, updates)
+            results = zip(receipts, outcomes, strict=True)
+            lost_ids = [receipt.number for receipt, outcome in results if outcome != LeaseOutcome.DONE]
+            return pb.SettleResponse(lost_ids=lost_ids)
         return await self._propose_receipt_command(
             commands.RenewLeases(request.queue, receipts, lease_ms, self._node.now_ms())
         )
@@ -209,9 +221,8 @@ class QueueServicer(QueuesServicer):
     @map_errors_to_status
     async def ListDead(self, request: pb.ListDeadRequest, context: CallContext) -> pb.ListDeadResponse:  # noqa: N802
         count = min(request.limit or DEAD_LETTER_PAGE_SIZE, MESSAGES_MAX)
-        return pb.ListDeadResponse(
-            messages=map(_message_to_proto, await self._queues.dead_letters(request.queue, request.first_id, count))
-        )
+        messages = await self._queues.dead_letters(request.queue, request.first_id, count)
+        return pb.ListDeadResponse(messages=map(_message_to_proto, messages))
 
     @map_errors_to_status
     async def Redrive(self, request: pb.RedriveRequest, context: CallContext) -> pb.CountResponse:  # noqa: N802
@@ -249,16 +260,21 @@ class QueueServicer(QueuesServicer):
         if allows_redrive_from(definition, source):
             return
         with suppress(CommandRefused):
-            if (await self._queues.get_queue(source)).record.policy.dead_letter_queue == target:
+            source_queue = await self._queues.get_queue(source)
+            if source_queue.record.policy.dead_letter_queue == target:
                 return
         raise invalid_argument(f"dead_letter_queue: the RedriveAllowPolicy of {target!r} does not allow this queue")
 
     async def _parse_receipts(self, name: str, receipts: Sequence[pb.Receipt]) -> list[ReceiptHandle]:
         """Converts receipts. Those of a deleted queue of the same name get the lease 0, so they are reported lost."""
         queue_id = (await self._queues.get_cached_queue(name)).record.id
-        if any(each.queue_id not in (b"", queue_id) for each in receipts):
+        if any(receipt.queue_id not in (b"", queue_id) for receipt in receipts):
             queue_id = (await self._queues.get_queue(name)).record.id  # This replica may not have the new queue yet.
-        return [ReceiptHandle(each.id, each.lease if each.queue_id in (b"", queue_id) else 0) for each in receipts]
+        handles = []
+        for receipt in receipts:
+            is_for_this_queue = receipt.queue_id in (b"", queue_id)
+            handles.append(ReceiptHandle(receipt.id, receipt.lease if is_for_this_queue else 0))
+        return handles
 
     async def _propose_receipt_command(
         self,
@@ -268,13 +284,12 @@ class QueueServicer(QueuesServicer):
         | commands.RenewLeases,
     ) -> pb.SettleResponse:
         done = await self._queues.propose(command)
-        return pb.SettleResponse(
-            lost_ids=[each.number for each, is_done in zip(command.receipts, done, strict=True) if not is_done]
-        )
+        lost_ids = [receipt.number for receipt, is_done in zip(command.receipts, done, strict=True) if not is_done]
+        return pb.SettleResponse(lost_ids=lost_ids)
 
     def _queue_to_proto(self, name: str, queue: Queue) -> pb.Queue:
         settings = queue.record.settings
-        now = queue.statistics(self._node.now_ms())
+        statistics = queue.statistics(self._node.now_ms())
         return pb.Queue(
             name=name,
             settings=pb.QueueSettings(**asdict(settings), **asdict(queue.record.policy)),  # The field names match.
@@ -282,12 +297,12 @@ class QueueServicer(QueuesServicer):
             move_tasks=map(_task_to_proto, queue.record.move_tasks),
             created_ms=queue.record.created_ms,
             fifo=is_fifo(queue.record.attributes),
-            ready=now.ready,
-            leased=now.leased,
-            delayed=now.delayed,
-            behind=now.behind,
-            dead=now.dead,
-            oldest_ms=max(0, self._node.now_ms() - now.oldest_ms) if now.oldest_ms else 0,
+            ready=statistics.ready,
+            leased=statistics.leased,
+            delayed=statistics.delayed,
+            behind=statistics.behind,
+            dead=statistics.dead,
+            oldest_ms=max(0, self._node.now_ms() - statistics.oldest_ms) if statistics.oldest_ms else 0,
         )
 
 
@@ -297,21 +312,27 @@ def _validate_duration_ms(name: str, value_ms: int) -> int:
     return value_ms
 
 
-def _merge_settings(queue: str, asked: pb.QueueSettings, present: QueueDefinition) -> QueueDefinition:
-    """Returns the current definition (`present`) updated with the fields set in `asked`. Raises GrpcStatusError."""
-    values = {
-        field.name: _validate_duration_ms(field.name, value) if field.name.endswith("_ms") else value
-        for field, value in asked.ListFields()
-    }
+def _merge_settings(queue: str, requested: pb.QueueSettings, current: QueueDefinition) -> QueueDefinition:
+    """Returns the `current` definition, updated with the fields that are set in `requested`. Raises GrpcStatusError."""
+    values = {}
+    for field, value in requested.ListFields():
+        if field.name.endswith("_ms"):
+            _validate_duration_ms(field.name, value)
+        values[field.name] = value
     for name in ("lease_ms", "dead_ttl_ms"):
         if values.get(name) == 0:
             raise invalid_argument(f"{name} is 0")
-    if asked.dead_letter_queue == queue:
+    if requested.dead_letter_queue == queue:
         raise invalid_argument("dead_letter_queue must be another queue")
-    if asked.dead_letter_queue and (reason := name_validation_error(asked.dead_letter_queue)):
-        raise invalid_argument(f"dead_letter_queue: {reason}")
-    policy = {name: values.pop(name) for name in QueuePolicy.__struct_fields__ if name in values}
-    return replace(present, settings=replace(present.settings, **values), policy=replace(present.policy, **policy))
+    if requested.dead_letter_queue:
+        reason = name_validation_error(requested.dead_letter_queue)
+        if reason:
+            raise invalid_argument(f"dead_letter_queue: {reason}")
+    policy_values = {name: value for name, value in values.items() if name in QueuePolicy.__struct_fields__}
+    setting_values = {name: value for name, value in values.items() if name not in policy_values}
+    settings = replace(current.settings, **setting_values)
+    policy = replace(current.policy, **policy_values)
+    return replace(current, settings=settings, policy=policy)
 
 
 def _task_to_proto(task: MoveTask) -> pb.MoveTask:
@@ -331,7 +352,8 @@ def _parse_outgoing_messages(
     """Converts messages to records and send options (empty if all are defaults). Raises GrpcStatusError."""
     if not 1 <= len(messages) <= MESSAGES_MAX:
         raise invalid_argument(f"{len(messages)} messages; it must be 1 to {MESSAGES_MAX}")
-    if (headers := sum(len(message.headers) for message in messages)) > HEADERS_MAX:
+    headers = sum(len(message.headers) for message in messages)
+    if headers > HEADERS_MAX:
         raise invalid_argument(f"the messages have {headers} headers; at most {HEADERS_MAX}")
     # Count payload bytes as a client would, without the protobuf encoding.
     sizes = [
@@ -361,7 +383,9 @@ def _parse_outgoing_messages(
         KafkaRecord(None, message.body, now_ms, [(header.name, header.value) for header in message.headers])
         for message in messages
     ]
-    return records, options if any(each != _DEFAULT_OPTIONS for each in options) else []
+    if all(option == _DEFAULT_OPTIONS for option in options):
+        return records, []
+    return records, options
 
 
 def _message_to_proto(delivered: DeliveredMessage) -> pb.Message:
