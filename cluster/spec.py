@@ -210,9 +210,10 @@ class ServiceSpec:
         """Returns the port offset, by port name, of each port that all processes on a machine share. These ports back
         the environment variables that hold a single address. The offsets count down from the first process's last port.
         """
-        endpoints = [each.endpoint for each in self.environment if each.endpoint and not each.takes_all]
+        endpoints = [variable.endpoint for variable in self.environment if variable.endpoint and not variable.takes_all]
         names = dict.fromkeys(map(self.port_of_endpoint, endpoints))
-        return {name: self.first_port + 9 - number for number, name in enumerate(names)}
+        last_offset = self.first_port + 9  # Each process uses ten ports.
+        return {name: last_offset - index for index, name in enumerate(names)}
 
     def port_of_endpoint(self, endpoint: str) -> str:
         """Returns the name of the port that serves an endpoint."""

@@ -27,6 +27,7 @@ _RECORDED = "recorded:{}"
 
 
 def _as_word(value: object) -> str:
+    """Returns the value as JSON without any spaces."""
     return json.dumps(value, separators=(",", ":")).replace(" ", r"\u0020")
 
 
@@ -55,6 +56,9 @@ class FixedSettings:
         self._addresses = addresses
         self._connect = connect
         self._words = [f"{key}={_as_word(value)}" for key, value in self._values.items()]
+        """The list that the RPC serves, updated in place: `key=value` for each setting, and `recorded:key` for each
+        setting that the data directory records.
+        """
         self._rpc = Features("orrery.service.v1.FixedSettings", "List", self._words)
 
     def register_rpc(self, server: grpc.aio.Server) -> None:
@@ -75,7 +79,8 @@ class FixedSettings:
                     f"{key} determines where data is stored and cannot be changed: it is {value},"
                     f" but {source} {recorded[key]!r}; see docs/operating.md#fixed-settings"
                 )
-        self._words.extend(map(_RECORDED.format, self._values.keys() & recorded.keys()))
+        recorded_keys = self._values.keys() & recorded.keys()
+        self._words.extend(map(_RECORDED.format, recorded_keys))
         if not self._is_recorded():
             await self._try_confirm()
         if not await self._disk.exists(FILE):
@@ -109,13 +114,14 @@ class FixedSettings:
         for address, reply in zip(addresses, replies, strict=True):
             if reply is None:
                 continue
-            theirs = dict(word.split("=", 1) for word in reply if "=" in word)
-            differing = [key for key in self._values if key in theirs and f"{key}={theirs[key]}" not in self._words]
+            peer_values = dict(word.split("=", 1) for word in reply if "=" in word)
+            common_keys = [key for key in self._values if key in peer_values]
+            differing = [key for key in common_keys if f"{key}={peer_values[key]}" not in self._words]
             for key in differing:
                 if _RECORDED.format(key) in reply:
-                    values = f"it is {self._values[key]}, but {theirs[key]} at {address}"
+                    values = f"it is {self._values[key]}, but {peer_values[key]} at {address}"
                     raise FatalError(f"{key} must be the same on every member: {values}")
-            has_all_keys = self._values.keys() <= theirs.keys()
+            has_all_keys = self._values.keys() <= peer_values.keys()
             if has_all_keys and not differing:
                 is_confirmed = True
         if is_confirmed:
@@ -124,7 +130,8 @@ class FixedSettings:
         return any(reply is not None for reply in replies)
 
     async def _query(self, address: str) -> frozenset[str] | None:
-        """Uses a new channel, because a shared one would delay its next attempt after a failed connection."""
+        """Returns a member's list of settings, or None if it does not reply."""
+        # A shared channel would delay its next attempt after a failed connection.
         channel = self._connect(address)
         try:
             return await self._rpc.query(channel)

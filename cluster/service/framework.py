@@ -133,10 +133,10 @@ async def run(
     """Runs a service on the real runtime until `stop` is set. Raises the errors that `serve` raises."""
     standby = None if colocation is None else colocation.standby
     net = None if standby is None else standby.net
-    are_free = None if standby is None else standby.has_taken_over
+    has_taken_over = None if standby is None else standby.has_taken_over
     runtime = real_runtime(config.data_dir, config.cut_links_file, config.room_file, net)
     if config.shared_ports:
-        shared = SharedPortsNet(runtime.net, config.shared_addresses, config.shared_ports_dir, are_free)
+        shared = SharedPortsNet(runtime.net, config.shared_addresses, config.shared_ports_dir, has_taken_over)
         runtime = replace(runtime, net=shared)
     try:
         await serve(kind, runtime, config, stop, colocation)
@@ -157,20 +157,18 @@ async def serve(
 ) -> None:
     """Runs a process until `stop`. Raises OSError if a port is in use, or any later error that stops the process."""
     is_open = False
-    for key, kind_of_value, value in iter_values(config):
-        if kind_of_value is Retired and value is not None:
-            _log.warning("a setting is obsolete and can be removed", extra={"setting": key})
+    _warn_about_retired_settings(config)
 
     def readiness_checks() -> list[Check]:
-        found = service.checks()
+        checks = service.checks()
         if process.users is not None:
-            found = [*found, process.users.readiness_check()]
-        if is_open:
-            return (
-                [*found, Check("takes clients", False, process.redirect_reason)] if process.redirect_reason else found
-            )
-        disk_full = [Check("room", False, "the disk is full")] if process.waiting_disk.waiting else []
-        return [*disk_full, process.progress.readiness_check(), *found]
+            checks = [*checks, process.users.readiness_check()]
+        if not is_open:
+            disk_full = [Check("room", False, "the disk is full")] if process.waiting_disk.waiting else []
+            return [*disk_full, process.progress.readiness_check(), *checks]
+        if process.redirect_reason:
+            return [*checks, Check("takes clients", False, process.redirect_reason)]
+        return checks
 
     if colocation is not None:
         await colocation.wait_for_dependencies(kind.name)
@@ -184,40 +182,27 @@ async def serve(
     def process_info() -> Info:
         role, leader = service.role() if is_open else ("starting", "")
         parts: Mapping[str, object] = {"start": process.progress.text}
+        notices: list[str] = []
         if is_open:
             parts = {**process.presence.info_sections(), **service.info_sections()}
-        notices = [*service.notices(), *process.jobs.notices(), *process.faults.injector.notices()] if is_open else []
+            notices = [*service.notices(), *process.jobs.notices(), *process.faults.injector.notices()]
         return Info(kind.name, config.node, role, leader, config.endpoints, config.data_dir, notices, parts)
 
     def accept_delay_s() -> float:
         if process.quorum.lost_reason or not all(check.ok for check in readiness_checks()):
             return UNREADY_ACCEPT_DELAY_S
-        membership = process.presence.membership
-        delay_s = SUSPECT_ACCEPT_DELAY_S * max(0, membership.core.health - 1) if membership is not None else 0.0
-        is_proxy = kind.followers_proxy and service.role()[0] != "leader"
-        return delay_s + (FOLLOWER_ACCEPT_DELAY_S if is_proxy else 0.0)
+        delay_s = 0.0
+        if (membership := process.presence.membership) is not None:
+            delay_s = SUSPECT_ACCEPT_DELAY_S * max(0, membership.core.health - 1)
+        if kind.followers_proxy:
+            role, _ = service.role()
+            if role != "leader":
+                delay_s += FOLLOWER_ACCEPT_DELAY_S
+        return delay_s
 
     if isinstance(runtime.net, SharedPortsNet):
         runtime.net.accept_delay_s = accept_delay_s
-    # The admin port has its own pipeline, which authorizes requests but neither counts nor logs them.
-    pages = RestDispatcher(process.new_pipeline().protocol("admin"), ADMIN)
-    guard = process.dev.web_guard()
-    admin = AdminServer(
-        process.net,
-        runtime.clock,
-        config.admin.listen,
-        process.metrics,
-        process_info,
-        readiness_checks,
-        pages,
-        None if guard is None else guard.wrap,
-    )
-    admin.add_page(SETTINGS_PATH, partial(serve_settings, config))
-    admin.add_page(FILES_PATH, partial(serve_file_settings, config))
-    admin.add_page(LOG_PATH, RequestLogPage(process.request_log, membership_keys(config.membership)), AUTHENTICATED)
-    process.faults.add_routes(pages)
-    for path, page in process.admin_pages.items():
-        admin.add_page(path, page)
+    admin = _create_admin_server(process, runtime, config, process_info, readiness_checks)
     await admin.start()
     try:
         if colocation is not None:
@@ -229,7 +214,8 @@ async def serve(
         for port in process.internal_ports:
             await port.start()
         # A kv with one member cannot serve the users before its tasks run.
-        if process.users is not None and not (kind.name == "kv" and len(config.users.kv_peers) == 1):
+        is_single_kv = kind.name == "kv" and len(config.users.kv_peers) == 1
+        if process.users is not None and not is_single_kv:
             await process.users.replica.try_first_load()
         for port in process.ports:
             await port.start()
@@ -253,18 +239,7 @@ async def serve(
             await stop.wait()
             process.waiting_disk.stop_retrying()
             health.cancel()
-            # Announce immediately, while the other processes of a cluster that is shutting down can still receive it.
-            leaving = scope.spawn(
-                process.presence.leave(remains_member=service.stays_member_after_stop()), name="leave"
-            )
-            for port in process.grpc_ports:
-                await port.report_shutdown()
-            process.faults.injector.clear()
-            await service.drain()
-            await asyncio.gather(leaving, *(port.stop(service.drain_s) for port in process.ports))
-            await service.finish()
-            await process.span_exporter.flush()
-            await _stop_ports(process.internal_ports)
+            await _shut_down(process, service, scope)
             scope.cancel()
     finally:
         await process.faults.close()
@@ -278,10 +253,62 @@ async def serve(
         process.request_log.close()
 
 
+def _warn_about_retired_settings(config: ServiceConfig) -> None:
+    for key, value_type, value in iter_values(config):
+        if value_type is Retired and value is not None:
+            _log.warning("a setting is obsolete and can be removed", extra={"setting": key})
+
+
+def _create_admin_server(
+    process: Process,
+    runtime: Runtime,
+    config: ServiceConfig,
+    process_info: Callable[[], Info],
+    readiness_checks: Callable[[], list[Check]],
+) -> AdminServer:
+    # The admin port has its own pipeline, which authorizes requests but neither counts nor logs them.
+    pages = RestDispatcher(process.new_pipeline().protocol("admin"), ADMIN)
+    guard = process.dev.web_guard()
+    admin = AdminServer(
+        process.net,
+        runtime.clock,
+        config.admin.listen,
+        process.metrics,
+        process_info,
+        readiness_checks,
+        pages,
+        None if guard is None else guard.wrap,
+    )
+    admin.add_page(SETTINGS_PATH, partial(serve_settings, config))
+    admin.add_page(FILES_PATH, partial(serve_file_settings, config))
+    admin.add_page(LOG_PATH, RequestLogPage(process.request_log, membership_keys(config.membership)), AUTHENTICATED)
+    process.faults.add_routes(pages)
+    for path, page in process.admin_pages.items():
+        admin.add_page(path, page)
+    return admin
+
+
+async def _shut_down(process: Process, service: Service[ConfigT], scope: TaskScope) -> None:
+    """Announces the shutdown, drains the service, closes the ports, and persists the service's state."""
+    # Announce immediately, while the other processes of a cluster that is shutting down can still receive it.
+    remains_member = service.stays_member_after_stop()
+    leaving = scope.spawn(process.presence.leave(remains_member=remains_member), name="leave")
+    for port in process.grpc_ports:
+        await port.report_shutdown()
+    process.faults.injector.clear()
+    await service.drain()
+    await asyncio.gather(leaving, *(port.stop(service.drain_s) for port in process.ports))
+    await service.finish()
+    await process.span_exporter.flush()
+    await _stop_ports(process.internal_ports)
+
+
 async def _run_presence(process: Process) -> None:
-    is_late = process.colocation is not None and await process.colocation.wait_until_registrable()
-    if is_late and (membership := process.presence.membership) is not None:
-        membership.join_now()
+    if process.colocation is not None:
+        is_late = await process.colocation.wait_until_registrable()
+        membership = process.presence.membership
+        if is_late and membership is not None:
+            membership.join_now()
     await process.presence.run()
 
 

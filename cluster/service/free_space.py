@@ -65,18 +65,21 @@ class FreeSpaceMonitor(Collector):
         self._total_bytes = await self._disk.total_bytes(".")
         self._reserved_bytes = self._section.reserved_bytes(self._total_bytes)
         was_full = bool(self.reject_reason)
-        spare_bytes = (
-            self._free_bytes - self._reserved_bytes - (self._reserved_bytes // HYSTERESIS_DIVISOR if was_full else 0)
-        )
+        spare_bytes = self._free_bytes - self._reserved_bytes
+        if was_full:
+            spare_bytes -= self._reserved_bytes // HYSTERESIS_DIVISOR
         if self.is_exhausted:  # A quota may also apply.
             spare_bytes = min(spare_bytes, -1)
-        self.reject_reason = "" if spare_bytes >= 0 else self._full_message()
-        if was_full != bool(self.reject_reason):
+        is_full = spare_bytes < 0
+        self.reject_reason = self._full_message() if is_full else ""
+        if is_full != was_full:
             self.on_change()
-            _log.log(
-                *((logging.INFO, "the disk has free space again") if was_full else (logging.ERROR, self.reject_reason))
-            )
-        return min(max(abs(spare_bytes) / FILL_BYTES_PER_S_MAX, POLL_INTERVAL_S_MIN), POLL_INTERVAL_S_MAX)
+            if is_full:
+                _log.error(self.reject_reason)
+            else:
+                _log.info("the disk has free space again")
+        time_to_threshold_s = abs(spare_bytes) / FILL_BYTES_PER_S_MAX
+        return min(max(time_to_threshold_s, POLL_INTERVAL_S_MIN), POLL_INTERVAL_S_MAX)
 
     @property
     def is_exhausted(self) -> bool:
@@ -91,7 +94,8 @@ class FreeSpaceMonitor(Collector):
         """Polls the free disk space. Never returns."""
         while True:
             self._check_requested.clear()
-            await wait_for_event(self._check_requested, coalesced_delay_s(await self.check()))
+            interval_s = await self.check()
+            await wait_for_event(self._check_requested, coalesced_delay_s(interval_s))
 
     def collect(self) -> Iterator[Metric]:
         for name, text, value in (
@@ -102,7 +106,11 @@ class FreeSpaceMonitor(Collector):
             yield GaugeMetricFamily(f"orrery_disk_{name}_bytes", text, value)
 
     def _full_message(self) -> str:
-        free, total, kept = (
-            f"{each >> 20:,} MiB" for each in (self._free_bytes, self._total_bytes, self._reserved_bytes)
-        )
-        return f"the disk is full: {free} of {total} are free, and {kept} are kept for deletions"
+        free = _format_mib(self._free_bytes)
+        total = _format_mib(self._total_bytes)
+        reserved = _format_mib(self._reserved_bytes)
+        return f"the disk is full: {free} of {total} are free, and {reserved} are kept for deletions"
+
+
+def _format_mib(size_bytes: int) -> str:
+    return f"{size_bytes >> 20:,} MiB"

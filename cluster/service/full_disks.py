@@ -53,7 +53,7 @@ class DiskStatus(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _ReceivedStatus(NamedTuple):
-    word: DiskStatus
+    status: DiskStatus
     until_s: float
 
 
@@ -87,9 +87,11 @@ class FullDiskTracker:
         self._reject_requests = reject_requests
         self._unflushed_bytes = unflushed_bytes
         self._is_needed = False
+        """Whether the local disk is full and a local Raft group has no majority without it."""
         self._was_full = False
         """Whether the last poll found the local disk full. A peer's report can update `members` between polls."""
         self._reports: dict[int, _ReceivedStatus] = {}
+        """The latest report of each other member whose disk is full, by member ID."""
         self._free_until_s: dict[int, float] = {}
         """The time until which each other member is assumed to have free disk space, by member ID."""
         self._changed = asyncio.Event()
@@ -97,23 +99,27 @@ class FullDiskTracker:
 
     def deletion_reject_reason(self) -> str:
         """Returns the error message for rejecting deletions of single items; empty while they are accepted."""
-        if self.reject_reason and (
-            self._rejects_deletions() or any(report.word.rejects_deletions for report in self._reports.values())
-        ):
+        if not self.reject_reason:
+            return ""
+        reports = self._reports.values()
+        if self._rejects_deletions() or any(report.status.rejects_deletions for report in reports):
             return f"{self.reject_reason}. The remaining space allows only the deletion of a whole index or table"
         return ""
 
     def _is_nearly_exhausted(self) -> bool:
-        if not (space := self._space).reject_reason:
+        space = self._space
+        if not space.reject_reason:
             return False
-        size = 2 * self._unflushed_bytes()  # The last check of the disk may have preceded their log entries too.
+        # The writes count twice, because the last check of the disk may also have preceded their log entries.
+        size = 2 * self._unflushed_bytes()
         return space.is_exhausted or not space.has_space_for(size, reserve_share=DELETION_RESERVE_SHARE)
 
     def _rejects_deletions(self) -> bool:
         if not self._is_nearly_exhausted():
             return False
-        usable = {member for member, report in self._reports.items() if not report.word.is_nearly_exhausted}
-        return self._lacks_quorum(usable | self._members_with_space(asyncio.get_running_loop().time()))
+        usable = {member for member, report in self._reports.items() if not report.status.is_nearly_exhausted}
+        usable |= self._members_with_space(asyncio.get_running_loop().time())
+        return self._lacks_quorum(usable)
 
     def _members_with_space(self, now_s: float) -> set[int]:
         return {member for member, until_s in self._free_until_s.items() if until_s > now_s}
@@ -146,35 +152,35 @@ class FullDiskTracker:
             if others_serve:
                 await self._transfer_leaderships()
             # A member that cannot write its own log never learns the outcome of a request.
-            self._reject_requests(self._space.reject_reason if others_serve and self._space.is_exhausted else "")
+            redirects_clients = others_serve and self._space.is_exhausted
+            self._reject_requests(self._space.reject_reason if redirects_clients else "")
         self._update_write_availability()
 
     def _update_write_availability(self) -> None:
-        own = self._space.reject_reason
-        statuses = [report.word for report in self._reports.values()]
+        local_reason = self._space.reject_reason
+        statuses = [report.status for report in self._reports.values()]
         self.members.clear()
-        self.members.update(word.member for word in statuses)
-        if own:
+        self.members.update(status.member for status in statuses)
+        if local_reason:
             self.members.add(self._identity.member.id)
         if self._is_needed:
-            self.reject_reason = own
+            self.reject_reason = local_reason
         else:
-            needed = ", ".join(self._identity.names[word.member] for word in statuses if word.is_needed)
+            needed = ", ".join(self._identity.names[status.member] for status in statuses if status.is_needed)
             self.reject_reason = f"no majority has free space: the disks of {needed} are full" if needed else ""
 
     async def _send_status(self, member: Member) -> None:
         """Sends the local disk status to a member, and records that member's status."""
         channel = self._channel(member.id)
-        own = self._identity.member.id
         if channel is None:  # It has just been removed.
             return
         send = channel.unary_unary(f"/{SERVICE}/{METHOD}", encode, Decoder(bool).decode)
         status = DiskStatus(
-            own,
-            bool(self._space.reject_reason),
-            self._is_needed,
-            self._is_nearly_exhausted(),
-            self._rejects_deletions(),
+            member=self._identity.member.id,
+            is_full=bool(self._space.reject_reason),
+            is_needed=self._is_needed,
+            is_nearly_exhausted=self._is_nearly_exhausted(),
+            rejects_deletions=self._rejects_deletions(),
         )
         try:
             is_full = await send(status, timeout=RESPONSE_TIMEOUT_S)
@@ -187,10 +193,13 @@ class FullDiskTracker:
             is_full = False
         self._free_until_s[member.id] = 0.0 if is_full else asyncio.get_running_loop().time() + FREE_REPORT_TTL_S
 
-    async def _on_status(self, word: DiskStatus, context: "Context") -> bool:
-        self._reports.pop(word.member, None)
-        if word.is_full and word.member in self._identity.addresses:
-            self._reports[word.member] = _ReceivedStatus(word, asyncio.get_running_loop().time() + FULL_REPORT_TTL_S)
+    async def _on_status(self, status: DiskStatus, context: "Context") -> bool:
+        """Records another member's report. Returns whether the local disk is full."""
+        self._reports.pop(status.member, None)
+        if status.is_full and status.member in self._identity.addresses:
+            self._reports[status.member] = _ReceivedStatus(
+                status, asyncio.get_running_loop().time() + FULL_REPORT_TTL_S
+            )
         self._update_write_availability()
         self._changed.set()
         return bool(self._space.reject_reason)

@@ -33,8 +33,15 @@ requests hold resources, such as a position in a lock's queue.
 
 def services_with_json_paths(apis: "Sequence[FileDescriptor]", path: str) -> "list[ServiceDescriptor]":
     """Returns the gRPC services that have an HTTP binding whose path starts with `path`; none if it is empty."""
-    services = [service for api in apis for service in api.services_by_name.values()] if path else []
-    return [each for each in services if any(one.template.text.startswith(path) for one in service_http_bindings(each))]
+    if not path:
+        return []
+    services = []
+    for api in apis:
+        for service in api.services_by_name.values():
+            bindings = service_http_bindings(service)
+            if any(binding.template.text.startswith(path) for binding in bindings):
+                services.append(service)
+    return services
 
 
 def json_handler(
@@ -63,8 +70,10 @@ def json_handler(
     root = path.removesuffix("/")
 
     def report_rejection(error: HttpError, peer: str, request: Request | None) -> None:
-        if request is not None and request.target.startswith(root) and transcoder.report_rejection(request, error):
-            return
+        if request is not None and request.target.startswith(root):
+            is_counted = transcoder.report_rejection(request, error)
+            if is_counted:
+                return
         if on_rejection is not None:
             on_rejection(error, peer, request)
 
@@ -81,11 +90,9 @@ def json_handler(
     prefixes = path, f"{root}?"
 
     def handle(request: Request) -> Awaitable[Response]:
-        return (
-            handle_json(request)
-            if request.target.startswith(prefixes) or request.target == root
-            else otherwise(request)
-        )
+        if request.target.startswith(prefixes) or request.target == root:
+            return handle_json(request)
+        return otherwise(request)
 
     return handle, report_rejection
 

@@ -67,6 +67,7 @@ class MemberReconciler:
         self._channel = channel
         self._changed = asyncio.Event()
         self._received_member_list = KnownMembers()
+        """The newest list from another process. It applies while it is ahead of the first replica's applied index."""
         for replica in replicas:
             replica.on_leadership(self._on_leadership_change)
         handler = grpc.unary_unary_rpc_method_handler(self._serve_member_list_exchange, _decode, encode)
@@ -123,14 +124,19 @@ class MemberReconciler:
         while True:
             await self._changed.wait()
             self._changed.clear()
-            while not self._update_identity() or not all(map(self._is_reconciled, self._replicas)):
+            while True:
+                is_identity_final = self._update_identity()
+                if is_identity_final and all(map(self._is_reconciled, self._replicas)):
+                    break
                 led = [replica for replica in self._replicas if replica.leadership.is_self]
-                if any(
-                    replica.member_id not in self.desired_voters(replica) or self.next_change(replica)
-                    for replica in led
-                ):
+                if any(map(self._needs_change, led)):
                     await self._reconcile_led_groups(led)
                 await asyncio.sleep(POLL_INTERVAL_S)
+
+    def _needs_change(self, replica: Replica[Any]) -> bool:
+        """Returns whether this member must leave the Raft group, or a membership change can be proposed."""
+        is_leaving = replica.member_id not in self.desired_voters(replica)
+        return is_leaving or self.next_change(replica) is not None
 
     def _update_identity(self) -> bool:
         """Copies the newest member list into this process's cluster identity. Returns False while former members must
@@ -142,32 +148,33 @@ class MemberReconciler:
         ids = {member.id for member in known.members}
         self._identity.is_removed = self._identity.member.id not in ids
         is_received = known is self._received_member_list and set(known.members) != set(self.members())
-        others = [
-            member
-            for member in self._identity.members
-            if member.id not in ids
-            and (is_received or any(member.id in replica.current_and_pending_members for replica in self._replicas))
-        ]
-        self._identity.set_members((*others, *known.members))
-        return not (others and self._replicas)
+        former_members = [member for member in self._identity.members if member.id not in ids]
+        if not is_received:
+            former_members = [member for member in former_members if self._is_in_any_group(member)]
+        self._identity.set_members((*former_members, *known.members))
+        return not former_members or not self._replicas
+
+    def _is_in_any_group(self, member: Member) -> bool:
+        return any(member.id in replica.current_and_pending_members for replica in self._replicas)
 
     def _newest_member_list(self) -> KnownMembers:
-        index = 0 if (first := self.first_replica) is None else first.status.applied_index
-        return (
-            self._received_member_list
-            if self._received_member_list.index > index
-            else KnownMembers(index, tuple(self.members()))
-        )
+        first = self.first_replica
+        applied_index = 0 if first is None else first.status.applied_index
+        if self._received_member_list.index > applied_index:
+            return self._received_member_list
+        return KnownMembers(applied_index, tuple(self.members()))
 
     async def _exchange_member_lists_loop(self) -> None:
         """Periodically exchanges member lists with unresponsive members. This reconnects a member that was down while
         all the members that it knew were replaced.
         """
         while True:
-            is_led = all(map(self._is_voter_with_leader, self._replicas))
-            if members := self.unresponsive_members() if is_led else self._identity.others:
+            has_leaders = all(map(self._is_voter_with_leader, self._replicas))
+            members = self.unresponsive_members() if has_leaders else self._identity.others
+            if members:
                 lists = await asyncio.gather(*map(self._exchange_member_lists, members))
-                await self._transfer_leadership_if_unlisted(max(lists, key=lambda known: known.index))
+                newest = max(lists, key=lambda known: known.index)
+                await self._transfer_leadership_if_unlisted(newest)
             await asyncio.sleep(aligned_delay_s(RESPONSE_TIMEOUT_S))
 
     @staticmethod
@@ -179,7 +186,8 @@ class MemberReconciler:
 
     def unresponsive_members(self) -> list[Member]:
         """Returns the members that lag in or are absent from the first Raft group. Empty unless this is its leader."""
-        if (first := self.first_replica) is None or not first.leadership.is_self:
+        first = self.first_replica
+        if first is None or not first.leadership.is_self:
             return []
         following = first.current_and_pending_members - first.lagging_members
         return [member for member in self.members() if member.id not in following]
@@ -188,54 +196,54 @@ class MemberReconciler:
         """Returns the member's list, or an empty one if it does not respond."""
         exchange = self._channel(member.peer_address).unary_unary(f"/{SERVICE}/{METHOD}", encode, _decode)
         try:
-            told: KnownMembers = await exchange(self._newest_member_list(), timeout=RESPONSE_TIMEOUT_S)
+            received: KnownMembers = await exchange(self._newest_member_list(), timeout=RESPONSE_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
             _log.debug(
                 "failed to exchange member lists with a member",
                 extra={"member": member.name, "reason": error.details()},
             )
             return KnownMembers()
-        self._merge_member_list(told)
-        return told
+        self._merge_member_list(received)
+        return received
 
-    async def _transfer_leadership_if_unlisted(self, told: KnownMembers) -> None:
+    async def _transfer_leadership_if_unlisted(self, received: KnownMembers) -> None:
         """Gives up all leadership if a newer list lacks this member. A member that was removed from the first group
         while it was down never applies its removal, and only a successor can remove it from a group that it leads.
         """
-        ids = frozenset(member.id for member in told.members)
-        if told.index > self._newest_member_list().index and self._identity.member.id not in ids:
+        ids = frozenset(member.id for member in received.members)
+        if received.index > self._newest_member_list().index and self._identity.member.id not in ids:
             led = [replica for replica in self._replicas if replica.leadership.is_self]
             await asyncio.gather(*(self._transfer_leadership_if_leaving(replica, ids) for replica in led))
 
-    async def _serve_member_list_exchange(self, told: KnownMembers, _: object) -> KnownMembers:
-        self._merge_member_list(told)
+    async def _serve_member_list_exchange(self, received: KnownMembers, _: object) -> KnownMembers:
+        self._merge_member_list(received)
         return self._newest_member_list()
 
-    def _merge_member_list(self, told: KnownMembers) -> None:
+    def _merge_member_list(self, received: KnownMembers) -> None:
+        is_newer = received.index > self._newest_member_list().index
         # A list without this member is from another cluster, is outdated, or reflects this member's removal.
-        if told.index > self._newest_member_list().index and any(
-            member.id == self._identity.member.id for member in told.members
-        ):
-            self._received_member_list = told
+        lists_this_member = any(member.id == self._identity.member.id for member in received.members)
+        if is_newer and lists_this_member:
+            self._received_member_list = received
             self.request_reconcile()
 
     async def _reconcile_led_groups(self, led: Sequence[Replica[Any]]) -> None:
-        await asyncio.gather(*(self._transfer_leadership_if_leaving(each, self.desired_voters(each)) for each in led))
+        transfers = [self._transfer_leadership_if_leaving(replica, self.desired_voters(replica)) for replica in led]
+        await asyncio.gather(*transfers)
         if self._identity.member.id not in {member.id for member in self.members()}:
-            return  # The first group may not serve it; others finish.
+            return  # The first group may not serve a removed member. The other members finish the changes.
         try:
             await self.refresh_members()
         except ReplicaError:
             return
         await asyncio.gather(*map(self._propose_next_change, led))
 
-    async def _transfer_leadership_if_leaving(self, replica: Replica[Any], wanted: frozenset[int]) -> None:
-        staying = wanted & replica.configuration.voters
-        if (
-            staying
-            and replica.member_id not in staying
-            and (successors := await self.wait_for_acks(replica, staying, 1))
-        ):
+    async def _transfer_leadership_if_leaving(self, replica: Replica[Any], desired: frozenset[int]) -> None:
+        staying = desired & replica.configuration.voters
+        if not staying or replica.member_id in staying:
+            return
+        successors = await self.wait_for_acks(replica, staying, 1)
+        if successors:
             await self.step_down()
             replica.transfer_leadership(successors[0])
 
@@ -246,18 +254,22 @@ class MemberReconciler:
         if replica.configuration.voters_outgoing:  # The leader leaves a joint configuration by itself.
             return
         replaced = self.replaced_voters(replica, change)
-        wanted = self.desired_voters(replica)
+        desired = self.desired_voters(replica)
         if replica.member_id in replaced:  # It transfers its leadership first.
             return
         if change.kind is ChangeKind.REMOVE or replaced:
-            left = (replica.configuration.voters | {change.member}) - {*(replaced or [change.member])}
-            enough = len(left) // 2  # Plus this member.
-            if len(await self.wait_for_acks(replica, left - {replica.member_id}, enough)) < enough:
+            # A majority of the remaining voters must respond, or the group would lose its quorum.
+            leaving = set(replaced) if replaced else {change.member}
+            remaining = (replica.configuration.voters | {change.member}) - leaving
+            acks_needed = len(remaining) // 2  # This member completes the majority.
+            acknowledged = await self.wait_for_acks(replica, remaining - {replica.member_id}, acks_needed)
+            if len(acknowledged) < acks_needed:
                 return
-        if wanted != self.desired_voters(replica) or change != self.next_change(replica):
+        if desired != self.desired_voters(replica) or change != self.next_change(replica):
             return  # The table or the configuration has changed during the wait.
+        removals = [MemberChange(ChangeKind.REMOVE, voter) for voter in replaced]
         try:
-            replica.propose_member_change(change, *(MemberChange(ChangeKind.REMOVE, each) for each in replaced))
+            replica.propose_member_change(change, *removals)
         except ProposalDropped as dropped:
             _log.debug("a membership change was postponed", extra={"reason": str(dropped)})
 
@@ -265,40 +277,44 @@ class MemberReconciler:
         """Appends a no-op entry and returns the `members` that acknowledge it, once `enough` have or on timeout. A
         leader's own view is insufficient: it considers a failed member active for a while.
         """
-        answering: list[int] = []
+        acknowledged: list[int] = []
         with suppress(ProposalDropped):
-            mark = replica.append_noop()
+            noop_index = replica.append_noop()
             for _ in range(ACK_POLLS_MAX):
-                behind_max = replica.status.last_index - mark
-                answering = [member for member in sorted(members) if replica.has_caught_up(member, behind_max)]
-                if len(answering) >= enough:
+                behind_max = replica.status.last_index - noop_index
+                acknowledged = [member for member in sorted(members) if replica.has_caught_up(member, behind_max)]
+                if len(acknowledged) >= enough:
                     break
                 await asyncio.sleep(POLL_INTERVAL_S)
-        return answering
+        return acknowledged
 
     def _is_reconciled(self, replica: Replica[Any]) -> bool:
         """Returns True if the Raft group has the desired voters, none are desired, or this member does not lead it."""
-        wanted = self.desired_voters(replica)
-        return not wanted or not replica.leadership.is_self or replica.configuration == Configuration(wanted)
+        desired = self.desired_voters(replica)
+        return not desired or not replica.leadership.is_self or replica.configuration == Configuration(desired)
 
     def next_change(self, replica: Replica[Any]) -> MemberChange | None:
         """Returns the next membership change that moves a group towards its desired voters, or None."""
-        wanted = self.desired_voters(replica)
-        if wanted:
-            for gone in sorted(replica.current_and_pending_members - wanted):
-                if self.can_remove(replica, gone):
-                    return MemberChange(ChangeKind.REMOVE, gone)
-            for new in sorted(wanted - replica.current_and_pending_members):
-                return MemberChange(ChangeKind.ADD_LEARNER, new)
-            for learner in sorted(replica.configuration.learners):
-                if replica.has_caught_up(learner, ENTRIES_BEHIND_MAX):
-                    return MemberChange(ChangeKind.ADD_VOTER, learner)
+        desired = self.desired_voters(replica)
+        if not desired:
+            return None
+        for member in sorted(replica.current_and_pending_members - desired):
+            if self.can_remove(replica, member):
+                return MemberChange(ChangeKind.REMOVE, member)
+        if missing := desired - replica.current_and_pending_members:
+            return MemberChange(ChangeKind.ADD_LEARNER, min(missing))
+        for learner in sorted(replica.configuration.learners):
+            if replica.has_caught_up(learner, ENTRIES_BEHIND_MAX):
+                return MemberChange(ChangeKind.ADD_VOTER, learner)
         return None
 
     def can_remove(self, replica: Replica[Any], member: int) -> bool:
         """Returns whether a majority of the remaining voters would be caught up after removing `member`."""
-        left = replica.configuration.voters - {member}
-        following = [
-            each for each in left if each == replica.member_id or replica.has_caught_up(each, ENTRIES_BEHIND_MAX)
+        remaining = replica.configuration.voters - {member}
+        caught_up = [
+            voter
+            for voter in remaining
+            if voter == replica.member_id or replica.has_caught_up(voter, ENTRIES_BEHIND_MAX)
         ]
-        return member in replica.configuration.learners or 2 * len(following) > len(left)
+        has_majority = 2 * len(caught_up) > len(remaining)
+        return member in replica.configuration.learners or has_majority

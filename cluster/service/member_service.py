@@ -65,6 +65,7 @@ class MemberService:
         self.has_unopened_groups: Callable[[], bool] = lambda: False
         """Returns whether a split is creating a Raft group, which may still include a removed member."""
         self.before_change: Callable[[Command[MemberTable, Any]], Awaitable[None]] | None = None
+        """The hook that runs before each change is proposed. It may raise CommandRefused."""
 
     async def query(self, query: Query[MemberTable, ResultT], *, fresh: bool = True) -> ResultT:
         """Runs a query on the replicated member table. Raises ReplicaError."""
@@ -87,8 +88,10 @@ class MemberService:
             await self.before_change(command)
         if isinstance(command, RemoveMember):
             leaving = self._identity.member_by_id(command.id)
-            if leaving is not None and (reason := await self._removal_blocker(leaving)):
-                raise CommandRefused(STILL_NEEDED, reason)
+            if leaving is not None:
+                reason = await self._removal_blocker(leaving)
+                if reason:
+                    raise CommandRefused(STILL_NEEDED, reason)
         try:
             async with asyncio.timeout(PROPOSE_TIMEOUT_S):
                 result = await self._propose_until_applied(command)
@@ -101,28 +104,31 @@ class MemberService:
     async def _wait_until_removed(self, member: int) -> None:
         """Waits until a removed member has left all groups. Raises CommandRefused."""
         for _ in range(REMOVAL_POLLS_MAX):
-            placements = self._view.table.shards
-            is_member = any(
-                member in replica.current_and_pending_members
-                for group, replica in self._replicas.items()
-                if group not in placements or replica.member_id in placements[group].voters
-            )
-            if not is_member and not self.has_unopened_groups():
+            if not self._is_in_local_group(member) and not self.has_unopened_groups():
                 return
             await asyncio.sleep(POLL_INTERVAL_S)
         raise CommandRefused(STILL_NEEDED, "a majority of the remaining members must be running and caught up")
 
+    def _is_in_local_group(self, member: int) -> bool:
+        """Returns whether a local replica lists `member`. Ignores replicas that the table places on other members."""
+        placements = self._view.table.shards
+        for group, replica in self._replicas.items():
+            is_placed_elsewhere = group in placements and replica.member_id not in placements[group].voters
+            if not is_placed_elsewhere and member in replica.current_and_pending_members:
+                return True
+        return False
+
     @property
     def _member_table_replica(self) -> Replica[Any]:
         """The replica whose log holds the member table. Raises NoLeader."""
-        if (replica := self._view.replica) is None or (self._view.table.replicas and self._view.is_remote):
+        replica = self._view.replica
+        if replica is None or (self._view.table.replicas and self._view.is_remote):
             raise NoLeader("this process has no replica with a leader")
         return replica
 
     def _initial_members_command(self) -> SetInitialMembers:
-        return SetInitialMembers(
-            {each.id: MemberEntry(each.name, each.peer_address) for each in self._identity.members}
-        )
+        entries = {member.id: MemberEntry(member.name, member.peer_address) for member in self._identity.members}
+        return SetInitialMembers(entries)
 
     def _copy_member_table(self) -> MemberTable:
         """Returns a copy of the member table, filled with the initial members if it has never been changed."""
@@ -134,9 +140,9 @@ class MemberService:
         """Proposes a change until the member table reflects it. Raises CommandRefused, ReplicaError."""
         while True:
             await self._member_table_replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
-            wanted = self._copy_member_table()
-            result = cast("ResultT", command.apply(wanted))
-            if wanted == self._member_table_replica.members:
+            expected = self._copy_member_table()
+            result = cast("ResultT", command.apply(expected))
+            if expected == self._member_table_replica.members:
                 return result
             with suppress(ProposalDropped):
                 self._member_table_replica.propose_table_command(encode(self._initial_members_command()))
@@ -158,10 +164,11 @@ class MemberService:
             return True
 
         others = [member for member in self._identity.others if member.name != name]
-        answers = await asyncio.gather(*map(is_reachable, others))
-        if silent := [member.name for member, answer in zip(others, answers, strict=True) if not answer]:
+        results = await asyncio.gather(*map(is_reachable, others))
+        unreachable = [member.name for member, responded in zip(others, results, strict=True) if not responded]
+        if unreachable:
             raise CommandRefused(
-                "Unhealthy", f"{', '.join(silent)} must be running, with this release, or be removed first"
+                "Unhealthy", f"{', '.join(unreachable)} must be running, with this release, or be removed first"
             )
 
 
@@ -215,7 +222,9 @@ class MemberTableReconciler(MemberReconciler):
     def can_remove(self, replica: Replica[Any], member: int) -> bool:
         configuration = replica.configuration
         is_moving = self._is_placed(replica.group.group_id) and not self.desired_voters(replica) <= configuration.voters
-        return not (is_moving and member in configuration.voters) and super().can_remove(replica, member)
+        if is_moving and member in configuration.voters:
+            return False  # The voter leaves in the joint change that promotes its replacement.
+        return super().can_remove(replica, member)
 
     def replaced_voters(self, replica: Replica[Any], change: MemberChange) -> list[int]:
         if change.kind is not ChangeKind.ADD_VOTER or not self._is_placed(replica.group.group_id):

@@ -61,14 +61,15 @@ class ClusterIdentity:
 
     def set_members(self, members: Iterable[Member]) -> None:
         """Replaces the member list, and notifies the observers if it has changed."""
-        before, self.members = self.members, tuple(sorted(members, key=lambda member: member.id))
+        previous = self.members
+        self.members = tuple(sorted(members, key=lambda member: member.id))
         self.member = self.member_by_id(self.member.id) or self.member
         addresses = {member.id: member.peer_address for member in self.members}
         for gone in self.addresses.keys() - addresses.keys():
             del self.addresses[gone]
         self.addresses.update(addresses)
         self.names.update((member.id, member.name) for member in self.members)
-        if self.members != before:
+        if self.members != previous:
             for observer in self.observers:
                 observer()
 
@@ -86,7 +87,8 @@ def parse_members(token: str, entries: Sequence[str]) -> tuple[Member, ...]:
     for entry in entries:
         name, separator, address = entry.partition("=")
         host, colon, port = address.rpartition(":")
-        if not (name and separator and host and colon and port.isdecimal() and 0 < int(port) < 1 << 16):
+        has_all_parts = name and separator and host and colon
+        if not has_all_parts or not _is_port(port):
             raise ValueError(f'{entry!r} is not of the form "name=host:port"')
         members.append(Member(member_id(token, name), name, address))
     names = [member.name for member in members]
@@ -97,6 +99,10 @@ def parse_members(token: str, entries: Sequence[str]) -> tuple[Member, ...]:
     return tuple(sorted(members, key=lambda member: member.id))
 
 
+def _is_port(text: str) -> bool:
+    return text.isdecimal() and 0 < int(text) <= 65535
+
+
 def build_identity(token: str, name: str, entries: Sequence[str], joined_as: int = 0) -> ClusterIdentity:
     """Returns this member's identity. `joined_as` is the ID of a member that was added later. Raises ValueError for an
     invalid configuration.
@@ -104,6 +110,7 @@ def build_identity(token: str, name: str, entries: Sequence[str], joined_as: int
     members = parse_members(token, entries)
     for member in members:
         if member.name == name:
-            own = replace(member, id=joined_as or member.id)
-            return ClusterIdentity(cluster_id(token), own, (own, *(other for other in members if other is not member)))
+            local = replace(member, id=joined_as or member.id)
+            others = [other for other in members if other is not member]
+            return ClusterIdentity(cluster_id(token), local, (local, *others))
     raise ValueError(f"no entry of members names this node, {name!r}")

@@ -43,20 +43,25 @@ class PlacedService(ShardedService[ConfigT]):
         settings = self.config.replication
         assert isinstance(settings, PlacementSection), "the service's section has the placement settings"
         is_large = len(self.identity.members) > DEFAULT_REPLICAS
-        is_new = is_large and not await disk.exists(data_directory.FILE)
+        needs_marker = False
+        if is_large:
+            needs_marker = not await disk.exists(data_directory.FILE)
         await super().open()
-        if is_new:
+        if needs_marker:
             await replace_file(disk, MARKER, b"")
         self.routing = Routing(self.table_view, ShardRouter(self.identity.member.id, self.channel))
         self.routing.router.register_rpc(self.internal_port.server)
         local = self.local_replicas = LocalReplicas(
             self.identity, self.table_view, settings.zone, lambda: bool(self.free_space.reject_reason)
         )
-        local.keeps_all_replicas = not (is_large and await disk.exists(MARKER))
+        has_marker = False
+        if is_large:
+            has_marker = await disk.exists(MARKER)
+        local.keeps_all_replicas = not has_marker
         serve_reports(self.internal_port.server, local.report)
         self.placement = PlacementController(self.identity, self.table_view, local, settings, self.channel)
         self.process.metrics.register(self.placement)
-        self.snapshot_service.initial_shards = lambda: [each for each in self._shards() if each not in CHILD_GROUPS]
+        self.snapshot_service.initial_shards = lambda: [group for group in self._shards() if group not in CHILD_GROUPS]
         self.snapshot_service.is_in_transit = lambda group: group in local.groups_in_transit()
         Gauge(
             "orrery_placement_raft_groups",
@@ -69,7 +74,8 @@ class PlacedService(ShardedService[ConfigT]):
 
     def _on_state_opened(self, state: ShardSet[Any]) -> None:
         self.local_replicas.states.append(state)
-        self.table_view.is_movable |= self.host.first_group in state.known_groups()
+        if self.host.first_group in state.known_groups():
+            self.table_view.is_movable = True
 
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
@@ -102,10 +108,12 @@ class PlacedService(ShardedService[ConfigT]):
         if self.routing is None:  # The service is still being opened.
             return super().checks()
         placements = self.table_view.table.shards
-        own = self.identity.member.id
-        missing = [str(group) for group in self.local_replicas.unopened_groups() if placements[group].joining != own]
-        waiting = [Check("has replicas", False, f"waiting to open shards {', '.join(missing)}")] if missing else []
-        return [*super().checks(), *waiting]
+        local_id = self.identity.member.id
+        unopened = self.local_replicas.unopened_groups()
+        missing = [str(group) for group in unopened if placements[group].joining != local_id]
+        if not missing:
+            return super().checks()
+        return [*super().checks(), Check("has replicas", False, f"waiting to open shards {', '.join(missing)}")]
 
     def info_sections(self) -> Mapping[str, object]:
         sections = dict(super().info_sections())

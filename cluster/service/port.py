@@ -66,14 +66,15 @@ class GrpcPort:
         """
         self._address = address
         metrics = interceptor.metrics if interceptor is not None else None
-        self._names = [service.full_name for api in apis for service in api.services_by_name.values()]
-        in_json = services_with_json_paths(apis, json_path)
+        self._service_names = [service.full_name for api in apis for service in api.services_by_name.values()]
+        json_services = services_with_json_paths(apis, json_path)
         self._health: HealthStatus | None = None
+        serves_http = bool(json_services) or http is not None
         self.server = create_server(
             options,
             net=net,
             metrics=metrics,
-            http1=self._accept_http if in_json or http is not None else None,
+            http1=self._accept_http if serves_http else None,
             budget=budget,
             tracer=tracer,
         )
@@ -82,10 +83,10 @@ class GrpcPort:
             for api in apis:
                 interceptor.series.register_methods(api)
         handler, limits = http or (None, http_limits_for_json(options.message_bytes_max))
-        if in_json:
+        if json_services:
             check_host = partial(with_local_host_check, listen=address) if guard is None else _unchanged
             handler, on_rejection = json_handler(
-                in_json,
+                json_services,
                 json_path,
                 self.server,
                 metrics,
@@ -109,8 +110,8 @@ class GrpcPort:
             )
 
     async def start(self) -> None:
-        if self._names:
-            self._health = await add_standard_services(self.server, self._names)
+        if self._service_names:
+            self._health = await add_standard_services(self.server, self._service_names)
         await listen(self.server, self._address)
 
     async def report_health(self, *, ready: bool) -> None:

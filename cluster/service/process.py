@@ -69,9 +69,9 @@ class Process:
         self.disk = runtime.disk
         """A disk whose writes fail when it is full. The disk of `runtime` waits for free space instead."""
         self.waiting_disk = WaitForSpaceDisk(runtime.disk)
-        self.runtime = runtime = replace(
-            runtime, net=TrafficCountingNet(runtime.net, self.metrics), disk=self.waiting_disk
-        )
+        counting_net = TrafficCountingNet(runtime.net, self.metrics)
+        runtime = replace(runtime, net=counting_net, disk=self.waiting_disk)
+        self.runtime = runtime
         self.progress = StartProgress(self.metrics, runtime.clock)
         self.jobs = JobMonitor(runtime.clock, runtime.random)
         self.metrics.register(self.jobs)
@@ -84,9 +84,8 @@ class Process:
         """The network for protocols with signed requests, whose clients usually cannot present a certificate."""
         self.generation = RestoreGeneration()
         """The ID of the restore that produced this process's data. `inner_net` rejects peers with a different ID."""
-        self.inner_net = wrap_with_cluster_auth(
-            config.membership, self._wrap_tls(runtime.net, certificates_required=True), runtime.random, self.generation
-        )
+        mutual_tls_net = self._wrap_tls(runtime.net, certificates_required=True)
+        self.inner_net = wrap_with_cluster_auth(config.membership, mutual_tls_net, runtime.random, self.generation)
         """The internal network, on which both ends of a connection authenticate with the cluster key."""
         self.users: ProcessUsers | None = None
         """The user store, or None in a cluster without users."""
@@ -101,9 +100,8 @@ class Process:
                 disk=self.disk,
                 membership=lambda: self.presence.membership,
             )
-        self.cluster_net = with_token(
-            as_internal(self.net), self.users.internal_token if self.users is not None else ""
-        )
+        internal_token = self.users.internal_token if self.users is not None else ""
+        self.cluster_net = with_token(as_internal(self.net), internal_token)
         """The network for calls to the client ports of Orrery's own services. The request log skips them."""
         self.internal_ports: list[Port] = []
         """The internal ports, which are opened before all others and closed after them."""
@@ -202,7 +200,8 @@ class Process:
         In development mode, the port rejects foreign web pages, unless `has_web_guard` says that `handler` does so.
         """
         handler = handler or api
-        if not has_web_guard and (guard := self.dev.web_guard()) is not None:
+        guard = None if has_web_guard else self.dev.web_guard()
+        if guard is not None:
             # The wrapper returns the result of an inline handler unchanged, or awaits it if it is not yet a response.
             handler = guard.wrap(cast("Handler", handler))
         port = HttpServer(
@@ -242,13 +241,19 @@ class Process:
         rejects those that name a public host. Browsers may send requests only from `allowed_origins`.
         """
         if http is not None:
-            rest = ProtectedHandler(self.pipeline.protocol(self._name), http[0]), http[1]
-        on_rejection: RejectionObserver = (
-            partial(report_unknown_request, self.grpc_interceptor.operation_of(""))
-            if rest is None
-            else rest[0].report_rejection
-        )
+            plain_handler, limits = http
+            rest = ProtectedHandler(self.pipeline.protocol(self._name), plain_handler), limits
         guard = self.dev.web_guard(allowed_origins)
+        on_rejection: RejectionObserver
+        if rest is None:
+            on_rejection = partial(report_unknown_request, self.grpc_interceptor.operation_of(""))
+        else:
+            dispatcher, limits = rest
+            on_rejection = dispatcher.report_rejection
+            handler: Handler = dispatcher
+            if checks_host and guard is None:
+                handler = with_local_host_check(dispatcher, address)
+            http = handler, limits
         net = self.net
         if options.prefers_http2 and self.tls is not None:
             net = TlsNet(self.runtime.net, self.tls, certificates_required=self.certificates_required, first="h2")
@@ -261,7 +266,7 @@ class Process:
             apis,
             options=options,
             json_path=f"/v1/{self._name}/",
-            http=rest and (with_local_host_check(rest[0], address) if checks_host and not guard else rest[0], rest[1]),
+            http=http,
             allowed_origins=allowed_origins,
             guard=guard,
             tracer=self.tracer,

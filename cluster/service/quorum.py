@@ -105,14 +105,16 @@ class RaftQuorumDetector:
         self._unreachable: set[int] = set()
         """The leaderless groups of which no majority responded to the last probe."""
         self._lost: set[int] = set()
+        """The leaderless groups that have lost their quorum."""
 
     @property
     def is_suspect(self) -> bool:
         return bool(self._leaderless_s)
 
     async def poll(self, elapsed_s: float) -> str:
+        previous_s = self._leaderless_s
         self._leaderless_s = {
-            group: self._leaderless_s.get(group, -elapsed_s) + elapsed_s for group in self._leaderless_groups()
+            group: previous_s[group] + elapsed_s if group in previous_s else 0.0 for group in self._leaderless_groups()
         }
         self._unreachable.intersection_update(self._leaderless_s)
         self._lost.intersection_update(self._leaderless_s)
@@ -122,7 +124,8 @@ class RaftQuorumDetector:
                 self._lost.add(group)
         if self._lost:
             return "this node cannot reach a quorum"
-        if not self._unreachable and max(self._leaderless_s.values(), default=0.0) >= self._election_s:
+        longest_s = max(self._leaderless_s.values(), default=0.0)
+        if not self._unreachable and longest_s >= self._election_s:
             responsive = await self._responsive_members()
             self._unreachable = {
                 group for group in self._leaderless_groups() if not _is_majority(self._replicas[group], responsive)
@@ -159,9 +162,11 @@ class ConditionDetector:
         self.is_suspect = False
 
     async def poll(self, elapsed_s: float) -> str:
-        was_suspect, self.is_suspect = self.is_suspect, self._condition()
+        was_suspect = self.is_suspect
+        self.is_suspect = self._condition()
         self._lasted_s = self._lasted_s + elapsed_s if was_suspect else 0.0
-        return self._reason if self.is_suspect and self._lasted_s >= self._after_s else ""
+        is_lost = self.is_suspect and self._lasted_s >= self._after_s
+        return self._reason if is_lost else ""
 
     def fail_waiting_requests(self, reason: str) -> None:
         self._end_waits()
@@ -180,6 +185,7 @@ class IsolationDetector:
         self._peers: list[MemberView] = []
         """The processes to probe. They stay fixed during a partition, in which gossip declares the others failed."""
         self._failed_rounds = 0
+        """The number of consecutive rounds that did not reach a majority."""
         self._since_round_s = 0.0
 
     @property
@@ -188,9 +194,14 @@ class IsolationDetector:
 
     async def poll(self, elapsed_s: float) -> str:
         self._since_round_s += elapsed_s
-        is_due = 0 < self._failed_rounds < FAILED_ROUNDS_MIN or self._since_round_s >= ROUND_INTERVAL_S
+        needs_confirmation = 0 < self._failed_rounds < FAILED_ROUNDS_MIN
+        is_due = needs_confirmation or self._since_round_s >= ROUND_INTERVAL_S
+        # The Lifeguard health score is 0 while gossip probes succeed.
         if is_due and (self.is_suspect or self._membership.core.health):
-            self._failed_rounds = 0 if await self._reaches_majority() else self._failed_rounds + 1
+            if await self._reaches_majority():
+                self._failed_rounds = 0
+            else:
+                self._failed_rounds += 1
             self._since_round_s = 0.0
         return "this node cannot reach the cluster" if self._failed_rounds >= FAILED_ROUNDS_MIN else ""
 
@@ -200,7 +211,8 @@ class IsolationDetector:
     async def _reaches_majority(self) -> bool:
         if not self.is_suspect:
             members = self._membership.members()
-            self._peers = members[:: 1 + len(members) // PROBED_PEERS_MAX]
+            stride = 1 + len(members) // PROBED_PEERS_MAX
+            self._peers = members[::stride]
         reached = await asyncio.gather(*map(self._is_reachable, self._peers))
         return 2 * sum(reached) >= len(reached)
 

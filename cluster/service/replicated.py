@@ -102,7 +102,7 @@ class ReplicatedService(Service[ConfigT]):
         settings = config.replication
         self.identity = config.identity()
         self._observe_sync = observe_sync
-        self._own_replicas: Mapping[int, Replica[object]] = {}
+        self._host_replicas: Mapping[int, Replica[object]] = {}
         self.durable_states: list[DurableState] = []
         """The on-disk state machines that a subclass has opened. They are persisted and closed at shutdown."""
         self.replica_nodes: dict[int, Collection[str]] = {}
@@ -131,11 +131,11 @@ class ReplicatedService(Service[ConfigT]):
         self.full_disks = FullDiskTracker(
             self.identity,
             self.free_space,
-            lambda: [replica.configuration.voters for replica in self._own_replicas.values()],
+            lambda: [replica.configuration.voters for replica in self._host_replicas.values()],
             self.channel,
             self._transfer_leaderships,
             self._reject_requests,
-            lambda: sum(replica.group.since_snapshot.size_bytes for replica in self._own_replicas.values()),
+            lambda: sum(replica.group.since_snapshot.size_bytes for replica in self._host_replicas.values()),
         )
         """The tracker of members with full disks. Callers must check its `reject_reason` before accepting a write."""
         self.full_disks.register_rpc(self.internal_port.server)
@@ -185,20 +185,20 @@ class ReplicatedService(Service[ConfigT]):
         snapshots = self.snapshot_service = SnapshotService(self.host, runtime.disk, self.process.metrics)
         await snapshots.load_last_backup_time()
         add_SnapshotsServicer_to_server(snapshots, self.internal_port.server)
-        self._own_replicas = self.host.replicas
-        self.host.on_replica_opened.append(lambda replica: replica.reject_requests(self.process.redirect_reason))
-        self.host.on_replica_opened.append(
-            lambda replica: replica.on_leadership(lambda _: self.process.quorum.poll_now())
-        )
+        self._host_replicas = self.host.replicas
+        self.host.on_replica_opened.append(self._on_replica_opened)
         self.host.on_replica_removed.append(self._on_replica_removed)
         self.host.raft.disk_full_members = self.full_disks.members
         if self.has_member_table:
             name = member_table_service_name(self.name)
             view = self.table_view = TableView(name, self.host, self.identity.addresses, self.channel)
-            members = MemberService(name, self.identity, self._own_replicas, view, self.channel, self._check_removal)
+            members = MemberService(name, self.identity, self._host_replicas, view, self.channel, self._check_removal)
             members.has_unopened_groups = self.has_unopened_groups
             members.before_change = self.before_member_change
             serve_state(self.internal_port.server, name, MemberTable, members)
+        self._register_group_gauge()
+
+    def _register_group_gauge(self) -> None:
         groups = Gauge(
             "orrery_raft_groups",
             "Number of Raft groups, by this member's role.",
@@ -217,9 +217,12 @@ class ReplicatedService(Service[ConfigT]):
         may have been opened with a wrong setting.
         """
         raft = self.host.raft
-        if raft.tombstones.groups or not (used := raft.used_recovered_groups):
+        if raft.tombstones.groups:
             return {}
-        return self.settings_for_last_group(used[-1])
+        used_groups = raft.used_recovered_groups
+        if not used_groups:
+            return {}
+        return self.settings_for_last_group(used_groups[-1])
 
     def has_unopened_groups(self) -> bool:
         """Returns whether this process is about to open another Raft group."""
@@ -235,6 +238,10 @@ class ReplicatedService(Service[ConfigT]):
 
     async def before_member_change(self, command: Command[MemberTable, Any]) -> None:
         """Lets a subclass prepare for an operator's change. It is called again for each retry. Raises ReplicaError."""
+
+    def _on_replica_opened(self, replica: Replica[object]) -> None:
+        replica.reject_requests(self.process.redirect_reason)
+        replica.on_leadership(lambda _: self.process.quorum.poll_now())
 
     def _on_replica_removed(self, replica: Replica[object]) -> None:
         self.durable_states[:] = [state for state in self.durable_states if state is not replica.durable]
@@ -258,9 +265,8 @@ class ReplicatedService(Service[ConfigT]):
         if self.identity.member.id not in voters:
             return RemoteStateClient(name, self.channel, voters)
         machine = StructStateMachine(state)
-        replicas = LocalReplicatedState(
-            [StateReplica(await self.host.open_replica(group, machine, voters=voters), machine)]
-        )
+        replica = await self.host.open_replica(group, machine, voters=voters)
+        replicas = LocalReplicatedState([StateReplica(replica, machine)])
         serve_state(self.internal_port.server, name, type(state), replicas)
         return replicas
 
@@ -279,7 +285,7 @@ class ReplicatedService(Service[ConfigT]):
         scope.spawn(self._reclaim_space_loop(), name="reclaim space")
         scope.spawn(IdleSpaceReclaimer(self.host, self.free_space.has_space_for).run(), name="idle space")
         if self.has_member_table:
-            replicas = list(self._own_replicas.values())
+            replicas = list(self._host_replicas.values())
             reconciler = MemberTableReconciler(
                 self.identity,
                 replicas,
@@ -302,13 +308,13 @@ class ReplicatedService(Service[ConfigT]):
 
     def _reject_requests(self, reason: str) -> None:
         """Redirects clients to the other members, or stops doing so if `reason` is empty."""
-        for replica in self._own_replicas.values():
+        for replica in self._host_replicas.values():
             replica.reject_requests(reason)
         self.process.redirect_clients(reason)
 
     async def _transfer_leaderships(self) -> None:
         """Transfers leadership of this member's Raft groups to other members that have free disk space."""
-        replicas = self._own_replicas.values()
+        replicas = self._host_replicas.values()
         if any(replica.leadership.is_self for replica in replicas):
             await self.step_down()
             await self.host.raft.transfer_leadership(timeout_s=TRANSFER_TIMEOUT_S)
@@ -341,7 +347,7 @@ class ReplicatedService(Service[ConfigT]):
 
     def role(self) -> tuple[str, str]:
         """Returns this member's role or recovery stage in its first Raft group, and that group's leader's name."""
-        first = self._own_replicas.get(self.host.first_group) if self._own_replicas else None
+        first = self._host_replicas.get(self.host.first_group) if self._host_replicas else None
         if first is None:
             return "", ""
         leadership = first.leadership
@@ -356,11 +362,15 @@ class ReplicatedService(Service[ConfigT]):
 
     def recovery_stage(self) -> RecoveryStage:
         """Returns the recovery stage of the first Raft group that is still recovering, or SETTLED if none is."""
-        new = self.new_groups() if any(map(self.is_placed, self._own_replicas)) else ()
-        stages = (
-            group.core.recovery_state.stage for number, group in self.host.raft.groups.items() if number not in new
-        )
-        return next((stage for stage in stages if stage is not RecoveryStage.SETTLED), RecoveryStage.SETTLED)
+        has_placed_groups = any(map(self.is_placed, self._host_replicas))
+        new_groups = self.new_groups() if has_placed_groups else ()
+        for group_id, group in self.host.raft.groups.items():
+            if group_id in new_groups:
+                continue
+            stage = group.core.recovery_state.stage
+            if stage is not RecoveryStage.SETTLED:
+                return stage
+        return RecoveryStage.SETTLED
 
     def checks(self) -> list[Check]:
         """Returns the readiness checks: this member participates in all its Raft groups, and each has a leader."""
@@ -368,7 +378,7 @@ class ReplicatedService(Service[ConfigT]):
         recovery = ""
         leaderless = []
         has_replicas = False
-        for group, replica in self._own_replicas.items():
+        for group, replica in self._host_replicas.items():
             if group not in new:
                 has_replicas = True
                 recovery = recovery or replica.recovery_status
@@ -385,8 +395,11 @@ class ReplicatedService(Service[ConfigT]):
 
     def notices(self) -> list[str]:
         """Returns warnings about this member's clock and disk, and about a restored member that has no leader."""
-        notices = [*self.retention_clock.notices(), *filter(None, [self.free_space.reject_reason])]
-        if self._generation.backup and not any(replica.leadership.leader for replica in self._own_replicas.values()):
+        notices = list(self.retention_clock.notices())
+        if self.free_space.reject_reason:
+            notices.append(self.free_space.reject_reason)
+        has_leader = any(replica.leadership.leader for replica in self._host_replicas.values())
+        if self._generation.backup and not has_leader:
             notices.append(
                 f"restored from backup {self._generation.backup}, it joins only members restored from the same backup;"
                 " to rejoin members that were not, start it with an empty data directory"
@@ -394,11 +407,11 @@ class ReplicatedService(Service[ConfigT]):
         return notices
 
     def quorum_detector(self) -> QuorumDetector | None:
-        if not self._own_replicas:
+        if not self._host_replicas:
             return super().quorum_detector()
         election_s = self.config.replication.election_ms / 1000
         return RaftQuorumDetector(
-            self._own_replicas, election_s, self.retention_clock.responsive_members, self.new_groups
+            self._host_replicas, election_s, self.retention_clock.responsive_members, self.new_groups
         )
 
     def info_sections(self) -> Mapping[str, object]:
@@ -406,9 +419,9 @@ class ReplicatedService(Service[ConfigT]):
         expected: set[str] = set()
         missing: set[str] = set()
         members = self.identity.members
-        for group, replica in self._own_replicas.items():
-            # The voters are empty until a new member has received the log.
-            if (voters := replica.configuration.voters) and not self.is_placed(group):
+        for group, replica in self._host_replicas.items():
+            voters = replica.configuration.voters  # Empty until a new member has received the log.
+            if voters and not self.is_placed(group):
                 nodes = set(self.replica_nodes.get(group) or (member.name for member in members))
                 expected |= nodes
                 missing |= nodes - {member.name for member in members if member.id in voters}
@@ -421,8 +434,9 @@ class ReplicatedService(Service[ConfigT]):
     def replay_progress(self) -> tuple[int, int]:
         """The progress of the startup replay over all groups, as (applied entries, total entries)."""
         groups = self.host.raft.groups.values()
-        ends = sum(group.replay_end for group in groups)
-        return sum(min(group.core.applied_index, group.replay_end) for group in groups), ends
+        total = sum(group.replay_end for group in groups)
+        applied = sum(min(group.core.applied_index, group.replay_end) for group in groups)
+        return applied, total
 
     async def _report_replay_progress(self) -> None:
         report = self.process.progress.callback_for_step("replaying: entry")
@@ -451,10 +465,17 @@ class ReplicatedService(Service[ConfigT]):
         return channel
 
     def _other_addresses(self) -> list[str]:
-        """Includes `added_members`, of which a founder with an empty log knows only from the configuration."""
-        entries = (entry.partition("=") for entry in self.config.replication.added_members)
-        added = {value.partition("@")[2] for name, _, value in entries if name != self.config.node}
-        return sorted(added.union(member.peer_address for member in self.identity.others))
+        """Returns the peer addresses of the other members.
+
+        They include `added_members`, because a founding member with an empty log knows them only from its settings.
+        """
+        addresses = {member.peer_address for member in self.identity.others}
+        for entry in self.config.replication.added_members:
+            name, _, id_and_address = entry.partition("=")
+            _, _, address = id_and_address.partition("@")
+            if name != self.config.node:
+                addresses.add(address)
+        return sorted(addresses)
 
     def _new_channel(self, address: str) -> grpc.aio.Channel:
         return create_channel(address, net=self.process.inner_net, random=self.process.runtime.random)

@@ -18,6 +18,7 @@ from net.http.server import is_public_host
 LOCALSTACK_DOMAIN = "localhost.localstack.cloud"
 """A public domain that resolves to 127.0.0.1, as all of its subdomains do."""
 _SHOWN_CHARACTERS_MAX = 200
+_MATCHES_NOTHING = "(?!)"
 
 
 class WebGuard:
@@ -70,9 +71,11 @@ class WebGuard:
         The handler sees their requests as same-origin, because it may have a stricter check of its own.
         """
         origin = request.headers.get("origin")
-        if origin is None or not (self._is_allowed_origin(origin) or _is_same_origin(origin, request)):
+        if origin is None:
             return handler(request)
-        return _serve_allowed_origin(handler, request, origin)
+        if self._is_allowed_origin(origin) or _is_same_origin(origin, request):
+            return _serve_allowed_origin(handler, request, origin)
+        return handler(request)
 
 
 def describe_foreign_origin(origin: str) -> str:
@@ -84,29 +87,38 @@ def describe_foreign_origin(origin: str) -> str:
 async def _serve_allowed_origin(handler: Handler, request: Request, origin: str) -> Response:
     if request.method == "OPTIONS":
         return with_cors_headers(Response(200), origin)
-    fields = [field for field in request.headers if field[0] not in ("origin", "sec-fetch-site")]
-    result = handler(replace(request, headers=Headers([*fields, ("sec-fetch-site", "same-origin")])))
-    return with_cors_headers(result if isinstance(result, Response) else await result, origin)
+    fields = [(name, value) for name, value in request.headers if name not in ("origin", "sec-fetch-site")]
+    fields.append(("sec-fetch-site", "same-origin"))
+    result = handler(replace(request, headers=Headers(fields)))
+    response = result if isinstance(result, Response) else await result
+    return with_cors_headers(response, origin)
 
 
 def _matcher(patterns: Iterable[str]) -> Callable[[str], object]:
-    return re.compile("|".join(re.escape(each).replace(r"\*", ".*") for each in patterns) or "(?!)").fullmatch
+    """Returns a function that tests whether a text matches one of the wildcard patterns."""
+    alternatives = "|".join(re.escape(pattern).replace(r"\*", ".*") for pattern in patterns)
+    return re.compile(alternatives or _MATCHES_NOTHING).fullmatch
 
 
 def _host_name(host: str) -> str:
     """Returns a host without its port, brackets and final dot."""
-    name = host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]
+    if host.startswith("["):
+        name, _, _ = host[1:].partition("]")
+    else:
+        name, _, _ = host.partition(":")
     return name.rstrip(".").lower()
 
 
 def _is_same_origin(origin: str, request: Request) -> bool:
-    return origin.partition("://")[2].lower() == request.headers.get("host")
+    _, _, origin_host = origin.partition("://")
+    return origin_host.lower() == request.headers.get("host")
 
 
 def _is_local_origin(origin: str) -> bool:
     """Returns whether a page was loaded from this machine or from a name that nobody can register."""
     scheme, _, host = origin.partition("://")
-    if scheme not in ("http", "https") or not (name := _host_name(host)):
+    name = _host_name(host)
+    if scheme not in ("http", "https") or not name:
         return False
     try:
         address = ip_address(name)
@@ -123,5 +135,6 @@ def _is_action_from_page(request: Request) -> bool:
     """
     if "?" not in request.target or "&Action=" not in f"&{unquote(request.query)}":
         return False
-    site = request.headers.get("sec-fetch-site")
-    return site == "cross-site" if site else request.headers.get("user-agent", "").startswith("Mozilla/")
+    if site := request.headers.get("sec-fetch-site"):
+        return site == "cross-site"
+    return request.headers.get("user-agent", "").startswith("Mozilla/")
