@@ -20,9 +20,10 @@ CACHED_FORMATS_MAX = 3
 """The number of content types that have cached templates. The console and Prometheus request different ones."""
 
 _format_value: Callable[[float], str] = floatToGoString
-_series = itemgetter(0, 1)
-_value = itemgetter(2)
-_annotations = itemgetter(slice(3, None))
+# A sample is the tuple (name, labels, value, timestamp, exemplar, native_histogram).
+_get_series = itemgetter(0, 1)
+_get_value = itemgetter(2)
+_get_annotations = itemgetter(slice(3, None))
 _serialize = msgspec.msgpack.Encoder(enc_hook=repr).encode
 
 
@@ -42,28 +43,33 @@ class _FamilyTemplate:
     def __init__(self, family: Metric, encode: Encoder, trailer: bytes) -> None:
         # The encoder reorders samples, so each sample gets its position as its value.
         numbered = copy(family)
-        numbered.samples = [sample._replace(value=at) for at, sample in enumerate(family.samples)]
-        lines = encode(_Families(numbered)).removesuffix(trailer).decode().replace("%", "%%").split("\n")
+        numbered.samples = [sample._replace(value=index) for index, sample in enumerate(family.samples)]
+        text = encode(_Families(numbered)).removesuffix(trailer).decode()
+        lines = text.replace("%", "%%").split("\n")
         self._positions = []
-        for at, line in enumerate(lines):
+        """The index in `family.samples` of the sample for each placeholder."""
+        for index, line in enumerate(lines):
             if line and not line.startswith("#"):
                 series, _, position = line.rpartition(" ")
-                lines[at] = series + " %s"
+                lines[index] = series + " %s"
                 self._positions.append(int(float(position)))
         self._template = "\n".join(lines)
         self._values: list[float] | None = None
+        """The values from which `_text` was rendered, or None before the first rendering."""
         self._text = b""
 
     def render(self, values: list[float]) -> bytes:
         if values != self._values:
-            self._text = (self._template % tuple([_format_value(values[at]) for at in self._positions])).encode()
+            formatted = [_format_value(values[position]) for position in self._positions]
+            self._text = (self._template % tuple(formatted)).encode()
             self._values = values
         return self._text
 
 
 def _has_only_values(family: Metric) -> bool:
     """Returns whether no sample has a timestamp, an exemplar or a native histogram."""
-    return list(map(_annotations, family.samples)).count((None, None, None)) == len(family.samples)
+    annotations = list(map(_get_annotations, family.samples))
+    return annotations.count((None, None, None)) == len(annotations)
 
 
 def _negotiate_format(accept: str) -> tuple[Encoder, str]:
@@ -103,7 +109,7 @@ class MetricsPage:
         return Response(200, self._encode(encode, content_type), content_type=content_type)
 
     def _encode(self, encode: Encoder, content_type: str) -> bytes:
-        trailer = encode(_Families())
+        trailer = encode(_Families())  # The text that ends every response, such as `# EOF` in OpenMetrics.
         previous = self._templates.pop(content_type, {})
         templates = {}
         parts = []
@@ -112,10 +118,13 @@ class MetricsPage:
                 parts.append(encode(_Families(family)).removesuffix(trailer))
                 continue
             samples = family.samples
-            key = _serialize((family.name, family.type, family.unit, family.documentation, *map(_series, samples)))
-            template = templates[key] = previous.get(key) or _FamilyTemplate(family, encode, trailer)
-            parts.append(template.render(list(map(_value, samples))))
+            key = _serialize((family.name, family.type, family.unit, family.documentation, *map(_get_series, samples)))
+            template = previous.get(key) or _FamilyTemplate(family, encode, trailer)
+            templates[key] = template
+            values = list(map(_get_value, samples))
+            parts.append(template.render(values))
         self._templates[content_type] = templates
         if len(self._templates) > CACHED_FORMATS_MAX:
-            del self._templates[next(iter(self._templates))]
+            least_recently_used = next(iter(self._templates))
+            del self._templates[least_recently_used]
         return b"".join([*parts, trailer])

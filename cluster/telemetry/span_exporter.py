@@ -83,8 +83,9 @@ class SpanExporter:
         self._addresses = []
         for view in members:
             if view.metadata.service == TELEMETRY_SERVICE_NAME:
+                first_endpoint = next(iter(view.metadata.endpoints.values()), "")
                 with contextlib.suppress(ValueError):
-                    self._addresses.append(check_address(next(iter(view.metadata.endpoints.values()), "")))
+                    self._addresses.append(check_address(first_endpoint))
         self._tracer.is_enabled = bool(self._addresses)
 
     async def flush(self) -> None:
@@ -118,9 +119,10 @@ class SpanExporter:
         failed_rounds = 0
         while self._batch or self._tracer.finished:
             await asyncio.sleep(aligned_delay_s(EXPORT_INTERVAL_S))
-            exported = self.exported_spans
+            exported_before = self.exported_spans
             is_complete = await self._export_buffered()
-            failed_rounds = 0 if is_complete or self.exported_spans > exported else failed_rounds + 1
+            has_progressed = is_complete or self.exported_spans > exported_before
+            failed_rounds = 0 if has_progressed else failed_rounds + 1
             if failed_rounds >= BATCH_ROUNDS_MAX:
                 self._tracer.dropped_spans += len(self._batch)
                 self._batch = []
@@ -132,7 +134,9 @@ class SpanExporter:
         finished = self._tracer.finished
         remaining = len(self._batch) + len(finished)
         while remaining > 0 and (self._batch or finished):
-            self._batch = self._batch or [finished.popleft() for _ in range(min(len(finished), BATCH_SPANS_MAX))]
+            if not self._batch:
+                batch_size = min(len(finished), BATCH_SPANS_MAX)
+                self._batch = [finished.popleft() for _ in range(batch_size)]
             if not await self._send(self._batch):
                 return False
             self.exported_spans += len(self._batch)
@@ -154,7 +158,8 @@ class SpanExporter:
                 random=self._tracer.random,
             )
         clock = self._tracer.clock
-        request = encode_export_request(self._resource, spans, int((clock.wall_s() - clock.monotonic_s()) * 1e9))
+        wall_clock_offset_ns = int((clock.wall_s() - clock.monotonic_s()) * 1e9)
+        request = encode_export_request(self._resource, spans, wall_clock_offset_ns)
         for _ in range(len(self._destinations)):
             member = await self._destinations.wait_for_member()
             try:
