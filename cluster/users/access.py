@@ -54,6 +54,7 @@ class Principal:
         self.role = ""
         """The role to which an AssumeRole session is restricted, or an empty string."""
         self._epoch = -1
+        """The `AccessControl.epoch` for which `_policy` was compiled, or -1 before the first use."""
         self._policy: Policy | None = None
 
     @property
@@ -134,6 +135,7 @@ class AccessControl:
         """The policies compiled from the current directory, by user name, ID, roles, assumed role and service."""
         self._cached_grants = 0
         self._listeners: dict[Callable[[], None], None] = {}
+        """The listeners, as a set in subscription order."""
 
     def install(self, directory: Directory | None) -> None:
         """Replaces the users, and calls the listeners."""
@@ -175,11 +177,14 @@ class AccessControl:
             if granted is None:
                 return None
             return granted if self.is_required else _EVERYTHING
-        if principal.holds_cluster_key or (not principal.user_id and not self.is_required):
+        if principal.holds_cluster_key:
+            return _EVERYTHING
+        is_anonymous = not principal.user_id
+        if is_anonymous and not self.is_required:
             return _EVERYTHING
         if self.directory is None:
-            return None if principal.user_id else _NOTHING
-        if not principal.user_id:
+            return _NOTHING if is_anonymous else None
+        if is_anonymous:
             return self._stored_policy(self.directory, _ANONYMOUS_USER, self.service)
         user = self.find_user(principal.name)
         if user is None or (user.id, user.generation) != (principal.user_id, principal.generation):
@@ -199,8 +204,10 @@ class AccessControl:
         if (user.id, user.generation) != (principal.user_id, principal.generation):
             return None
         role = principal.role
-        if role and (role not in user.roles or not {*user.roles} <= self.directory.roles.keys()):
-            return None
+        if role:
+            all_roles_exist = {*user.roles} <= self.directory.roles.keys()
+            if role not in user.roles or not all_roles_exist:
+                return None
         return self._stored_policy(self.directory, user, service or self.service, role)
 
     def _operator_in_role(self, principal: Principal) -> User:
@@ -215,8 +222,9 @@ class AccessControl:
             return policy
         grants = list(directory.grants(user, service))
         if role:
-            assumed = directory.grants(User(user.name, "", roles=(role,)), service)
-            grants = [*assumed, *(grant for grant in grants if grant.deny)]
+            role_grants = directory.grants(User(user.name, "", roles=(role,)), service)
+            denials = [grant for grant in grants if grant.deny]
+            grants = [*role_grants, *denials]
         if self._cached_grants >= CACHED_GRANTS_MAX:
             self._clear_policies()
         self._cached_grants += POLICY_WEIGHT + len(grants)
@@ -267,7 +275,7 @@ class AccessControl:
             claims = tokens.verify_claims(self.keys, token)
             if claims is None or claims.audience not in ("", self.service):
                 return None
-            principal = Principal(self, *claims[:4])
+            principal = Principal(self, claims.name, claims.user_id, claims.generation, claims.expires_s)
             principal.role = claims.role
             return principal
         digest = _digest(token)
@@ -280,7 +288,10 @@ class AccessControl:
         self, service: str, principal: Principal, action: str, name: str, kind: str, *, audits: bool = True
     ) -> bool:
         """Returns whether a client may perform an action on a resource of another service. It can audit a denial."""
-        if principal.holds_cluster_key or (self.directory and not self.directory.requirements.get(service, True)):
+        if principal.holds_cluster_key:
+            return True
+        is_open_to_all = self.directory and not self.directory.requirements.get(service, True)
+        if is_open_to_all:
             return True
         policy = self._policy_in_service(service, principal)
         if policy is not None and policy.allows(action, name, kind):
@@ -325,7 +336,8 @@ class AccessControl:
         """Returns temporary AWS credentials with the principal's permissions. Nothing is stored."""
         # The session token travels in requests and URLs, so it must not be usable as a bearer token.
         token = self.sign_token(principal, ttl_s, for_all_services=True)
-        return derive_session(self.keys[0], token.removeprefix(tokens.SIGNED_PREFIX).partition(".")[0])
+        payload, _, _ = token.removeprefix(tokens.SIGNED_PREFIX).partition(".")
+        return derive_session(self.keys[0], payload)
 
     def find_access_key(self, key_id: str, session_token: str = "") -> tuple[str, Principal] | None:
         """Returns the secret and the owner of an access key, or None. The caller then verifies the signature."""

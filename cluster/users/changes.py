@@ -72,12 +72,12 @@ class Change:
 
     def add_user(self, name: str, *, user_id: str = "") -> User:
         """Adds a user without roles or credentials."""
-        self._check_new_name(
-            "user", name, is_taken=name in (*self.users, INTERNAL) or (name == ROOT and not self._scope)
-        )
+        is_reserved = name == INTERNAL or (name == ROOT and not self._scope)
+        self._check_new_name("user", name, is_taken=is_reserved or name in self.users)
         if len(self.users) >= USERS_MAX:
             raise ChangeRejected("limit", f"the store already has {USERS_MAX} users")
-        self.users[name] = user = User(name, user_id or self._random.bytes(12).hex(), self._scope)
+        user = User(name, user_id or self._random.bytes(12).hex(), self._scope)
+        self.users[name] = user
         self._put(user, f"add user {name}")
         return user
 
@@ -86,14 +86,16 @@ class Change:
         assert not fields.keys() & {"name", "id", "scope", "generation"}, "these fields identify the user"
         old = self.user(name)
         new = replace(old, **fields)
-        for role in {*new.roles} - self.roles.keys():
-            raise ChangeRejected("not found", f"there is no role {role!r}")
+        if unknown_roles := {*new.roles} - self.roles.keys():
+            raise ChangeRejected("not found", f"there is no role {next(iter(unknown_roles))!r}")
         if max(len(new.tokens), len(new.access_keys), len(new.certificates)) > CREDENTIALS_MAX:
             raise ChangeRejected("limit", f"a user can have at most {CREDENTIALS_MAX} credentials of each type")
         for certificate in {*new.certificates} - {*old.certificates}:
-            if certificate == ROOT_CERTIFICATE or any(certificate in each.certificates for each in self.users.values()):
+            is_in_use = any(certificate in user.certificates for user in self.users.values())
+            if certificate == ROOT_CERTIFICATE or is_in_use:
                 raise ChangeRejected("exists", f"the certificate {certificate!r} belongs to another user")
-        if not _credentials(old) <= _credentials(new):
+        withdrawn_credentials = _credentials(old) - _credentials(new)
+        if withdrawn_credentials:
             new = replace(new, generation=old.generation + 1)
         self._put(new, f"set {_describe(fields)} of user {name}")
         self.users[name] = new
@@ -108,20 +110,24 @@ class Change:
     def add_token(self, name: str, expires_s: int = 0) -> tuple[str, str]:
         """Adds a bearer token to a user, and returns its ID and its text."""
         text = f"ort_{self._random.bytes(32).hex()}"
-        token = Token(self._random.bytes(8).hex(), hashlib.sha256(text.encode()).digest(), expires_s)
+        digest = hashlib.sha256(text.encode()).digest()
+        token = Token(self._random.bytes(8).hex(), digest, expires_s)
         self.update_user(name, tokens=(*self.user(name).tokens, token))
         return token.id, text
 
     def add_access_key(self, name: str) -> AccessKey:
         """Adds an access key to a user, and returns it."""
-        key = AccessKey(f"AKIA{b32encode(self._random.bytes(10)).decode()}", b64encode(self._random.bytes(30)).decode())
+        key_id = "AKIA" + b32encode(self._random.bytes(10)).decode()
+        secret = b64encode(self._random.bytes(30)).decode()
+        key = AccessKey(key_id, secret)
         self.update_user(name, access_keys=(*self.user(name).access_keys, key))
         return key
 
     def add_role(self, name: str) -> Role:
         """Adds a role without grants."""
         self._check_new_name("role", name, is_taken=name in self.roles)
-        self.roles[name] = role = Role(name, self._scope, generation=int.from_bytes(self._random.bytes(6)))
+        role = Role(name, self._scope, generation=int.from_bytes(self._random.bytes(6)))
+        self.roles[name] = role
         self._put(role, f"add role {name}")
         return role
 
@@ -139,14 +145,14 @@ class Change:
         self.writes[record_key(self.role(name))] = None
         del self.roles[name]
         self.summary.append(f"remove role {name}")
-        for user in [each for each in self.users.values() if name in each.roles]:
+        holders = [user for user in self.users.values() if name in user.roles]
+        for user in holders:
             self.update_user(user.name, roles=tuple(role for role in user.roles if role != name))
 
     def require(self, service: str, *, is_required: bool) -> None:
         """Sets whether a service requires authentication. The caller must check that its scope may do so."""
-        self._put(
-            Requirement(service, is_required), f"{'require' if is_required else 'do not require'} users in {service}"
-        )
+        verb = "require" if is_required else "do not require"
+        self._put(Requirement(service, is_required), f"{verb} users in {service}")
 
     def check_limits(self) -> None:
         """Raises ChangeRejected if the transaction or the resulting store is too large."""
@@ -175,7 +181,7 @@ class Change:
         grants = () if isinstance(record, Requirement) else record.grants
         if len(grants) > GRANTS_MAX:
             raise ChangeRejected("limit", f"a user or role can have at most {GRANTS_MAX} grants")
-        if any(b"" < grant.end <= grant.start for grant in grants):
+        if any(grant.end and grant.end <= grant.start for grant in grants):
             raise ChangeRejected("invalid", "the range of a grant must end after its start")
         self.writes[record_key(record)] = encode_record(record)
         self.summary.append(summary)
@@ -190,14 +196,17 @@ def _describe_grant_changes(old: Role, new: Role) -> str:
     after = {*new.grants}
     changes = [("remove", grant) for grant in old.grants if grant not in after]
     changes += [("add", grant) for grant in new.grants if grant not in before]
-    texts = [
-        f"{verb} {'deny' if grant.deny else 'allow'} {grant.service} {','.join(grant.actions)} on "
-        f"{grant.kind or 'resource'} {grant.describe_resources()!r}"
-        for verb, grant in changes
-    ]
+    texts = []
+    for verb, grant in changes:
+        effect = "deny" if grant.deny else "allow"
+        actions = ",".join(grant.actions)
+        kind = grant.kind or "resource"
+        texts.append(f"{verb} {effect} {grant.service} {actions} on {kind} {grant.describe_resources()!r}")
     return f" ({', '.join(texts)})" if texts else ""
 
 
 def _describe(fields: dict[str, Any]) -> str:
-    names = {"verifiers": "password", "roles": f"roles [{', '.join(fields.get('roles', ()))}]"}
+    """Lists the names of updated fields for the audit log."""
+    roles = ", ".join(fields.get("roles", ()))
+    names = {"verifiers": "password", "roles": f"roles [{roles}]"}
     return ", ".join(names.get(name, name.replace("_", " ")) for name in fields)

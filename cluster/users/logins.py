@@ -16,7 +16,7 @@ from contextlib import asynccontextmanager
 from cluster.users.access import AccessControl, LoginFailed, Principal
 from cluster.users.audit import LOGIN_FAILED
 from cluster.users.passwords import BCRYPT, CREDENTIAL_BYTES_MAX, HASHES, ScramExchange, decoy_verifier, verify_password
-from cluster.users.records import Verifier
+from cluster.users.records import User, Verifier
 from net.resilience.rate_limits import TokenBucketLimiter
 from runtime import Randomness
 from structures.lru_cache import LruCache
@@ -26,6 +26,8 @@ PENDING_MAX = 1024
 PENDING_PER_ADDRESS_MAX = 16
 FAILURES_BURST = 10
 """The number of failures of an address or name after which logins are delayed. One is forgotten each second."""
+_USED_TOKENS_MAX = FAILURES_BURST - 2
+"""The most tokens of its failure bucket that an address or name may have used without being delayed."""
 REPEATED_FAILURE_S = 10.0
 """The period in seconds within which the failures of one name count once against their address."""
 DELAY_S = 2.0
@@ -49,7 +51,9 @@ class PasswordLogins:
         """The logins in progress, by address and by whether their name has failed repeatedly."""
         self._hashing = asyncio.Semaphore(HASHING_MAX)
         self._failures: TokenBucketLimiter[tuple[str, str]] = TokenBucketLimiter(1, 1.0, FAILURES_BURST)
+        """The recent failures by the keys of `_failure_keys`. Each failure takes a token."""
         self._first_failures: TokenBucketLimiter[tuple[str, str]] = TokenBucketLimiter(1, REPEATED_FAILURE_S, 1)
+        """The limiter that admits one failure of each (host, name) within REPEATED_FAILURE_S."""
 
     def find_cached(self, name: str, password: bytes, peer: str) -> Principal | None:
         """Returns the principal if this address has already logged in with these credentials, or None."""
@@ -63,9 +67,12 @@ class PasswordLogins:
         fingerprint = self._fingerprint(name, password, peer)
         if (other := self._in_progress.get(fingerprint)) is not None:
             await other.wait()  # Concurrent requests of one client share one check.
-        principal = self.find_cached(name, password, peer) or self._access.find_token(password.decode("latin-1"))
+        principal = self.find_cached(name, password, peer)
+        if principal is None:
+            principal = self._access.find_token(password.decode("latin-1"))
         if principal is None or principal.name != name:
-            done = self._in_progress[fingerprint] = asyncio.Event()
+            done = asyncio.Event()
+            self._in_progress[fingerprint] = done
             try:
                 principal = await self._verify(name, password, peer)
             finally:
@@ -77,15 +84,14 @@ class PasswordLogins:
     async def _verify(self, name: str, password: bytes, peer: str) -> Principal:
         async with self._admitted(name, peer), self._hashing:
             user = self._access.find_user(name)
-            algorithm = next(
-                (each for each in (*HASHES, BCRYPT) if user is not None and each in user.verifiers), HASHES[0]
-            )
+            algorithm = _preferred_algorithm(user)
             verifier = self._find_verifier(name, algorithm)
-            matches = await asyncio.get_running_loop().run_in_executor(
-                None, verify_password, password, algorithm, verifier
-            )
-        if matches and user is not None and (principal := self._access.principal(user)).policy is not None:
-            return principal
+            loop = asyncio.get_running_loop()
+            matches = await loop.run_in_executor(None, verify_password, password, algorithm, verifier)
+        if matches and user is not None:
+            principal = self._access.principal(user)
+            if principal.policy is not None:  # The user may have been revoked during the hashing.
+                return principal
         raise self._failure(name, peer, "password")
 
     def start_scram(self, algorithm: str, first: bytes, peer: str) -> ScramExchange:
@@ -107,10 +113,11 @@ class PasswordLogins:
 
     @asynccontextmanager
     async def _admitted(self, name: str, peer: str) -> AsyncIterator[None]:
+        """Counts a login as pending, and delays it after repeated failures. Raises LoginThrottled."""
         now_s = self._access.clock.monotonic_s()
-        is_address_failing, is_name_failing = (
-            self._failures.used_burst_tokens(key, now_s) > FAILURES_BURST - 2 for key in _keys(name, peer)
-        )
+        address_key, name_key = _failure_keys(name, peer)
+        is_address_failing = self._failures.used_burst_tokens(address_key, now_s) > _USED_TOKENS_MAX
+        is_name_failing = self._failures.used_burst_tokens(name_key, now_s) > _USED_TOKENS_MAX
         group = _host(peer), is_name_failing
         if self._pending[group] >= PENDING_PER_ADDRESS_MAX or self._pending.total() >= PENDING_MAX:
             self._access.audit.record(LOGIN_FAILED, "", peer, "too many logins")
@@ -127,9 +134,11 @@ class PasswordLogins:
 
     def _failure(self, name: str, peer: str, mechanism: str) -> LoginFailed:
         now_s = self._access.clock.monotonic_s()
-        address_key, name_key = _keys(name, peer)
+        address_key, name_key = _failure_keys(name, peer)
         self._failures.try_acquire(name_key, now_s)
-        if self._first_failures.try_acquire((address_key[1], name_key[1]), now_s).is_admitted:
+        _, host = address_key
+        _, short_name = name_key
+        if self._first_failures.try_acquire((host, short_name), now_s).is_admitted:
             self._failures.try_acquire(address_key, now_s)
         return self._access.failure(name, peer, mechanism)
 
@@ -145,8 +154,20 @@ class PasswordLogins:
 
 
 def _host(peer: str) -> str:
-    return peer.removeprefix("ipv4:").removeprefix("ipv6:").rpartition(":")[0]
+    address = peer.removeprefix("ipv4:").removeprefix("ipv6:")
+    host, _, _ = address.rpartition(":")
+    return host
 
 
-def _keys(name: str, peer: str) -> tuple[tuple[str, str], ...]:
+def _preferred_algorithm(user: User | None) -> str:
+    """Returns the first algorithm for which the user has a verifier, or the default algorithm."""
+    if user is not None:
+        for algorithm in (*HASHES, BCRYPT):
+            if algorithm in user.verifiers:
+                return algorithm
+    return HASHES[0]
+
+
+def _failure_keys(name: str, peer: str) -> tuple[tuple[str, str], tuple[str, str]]:
+    """Returns the keys under which the failures of the address and of the name are counted."""
     return ("address", _host(peer)), ("name", name[:128])

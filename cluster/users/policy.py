@@ -17,19 +17,34 @@ class _Ranges:
         self.starts: list[bytes] = []
         self.ends: list[bytes] = []
         for start, end in sorted((grant.start, grant.end) for grant in grants):
-            if not self.ends or b"" < self.ends[-1] < start:
+            if not self.ends or (self.ends[-1] and self.ends[-1] < start):
                 self.starts.append(start)
                 self.ends.append(end)
-            elif self.ends[-1] and (not end or end > self.ends[-1]):
-                self.ends[-1] = end
+                continue
+            # The range overlaps or touches the previous one, so the two are merged.
+            previous_end = self.ends[-1]
+            if previous_end:
+                self.ends[-1] = max(previous_end, end) if end else b""
 
     def covers(self, start: bytes, end: bytes) -> bool:
-        at = bisect_right(self.starts, start) - 1
-        return at >= 0 and (not self.ends[at] or (b"" < end <= self.ends[at] and start < self.ends[at]))
+        """Returns whether one range contains all of [start, end)."""
+        index = bisect_right(self.starts, start) - 1
+        if index < 0:
+            return False
+        range_end = self.ends[index]
+        if not range_end:
+            return True
+        if not end:
+            return False
+        return start < range_end and end <= range_end
 
     def overlaps(self, start: bytes, end: bytes) -> bool:
-        at = (bisect_left(self.starts, end) if end else len(self.starts)) - 1
-        return at >= 0 and (not self.ends[at] or self.ends[at] > start)
+        """Returns whether any range contains a part of [start, end)."""
+        ranges_before_end = bisect_left(self.starts, end) if end else len(self.starts)
+        if not ranges_before_end:
+            return False
+        range_end = self.ends[ranges_before_end - 1]
+        return not range_end or range_end > start
 
 
 class Policy:
@@ -40,6 +55,7 @@ class Policy:
         self.granted_actions = {action for grant in self.grants if not grant.deny for action in grant.actions}
         """The actions that are granted on at least one resource."""
         self._compiled: dict[tuple[str, str], tuple[_Ranges, _Ranges]] = {}
+        """The allowed and the denied ranges, by action and resource kind."""
         self._checks: dict[tuple[tuple[str, ...], str], Callable[[Resource], bool] | None] = {}
 
     def allows(self, action: str, resource: Resource = None, kind: str = "") -> bool:
@@ -52,7 +68,9 @@ class Policy:
         else:
             start = resource.encode(errors="surrogatepass") if isinstance(resource, str) else resource
             end = start + b"\0"
-        return allowed.covers(start, end) and not (denied.starts and denied.overlaps(start, end))
+        if not allowed.covers(start, end):
+            return False
+        return not denied.starts or not denied.overlaps(start, end)
 
     def compile_check(self, actions: tuple[str, ...], kind: str) -> Callable[[Resource], bool] | None:
         """Returns a function that is true if `allows` is true for all `actions`, or None if it always would be."""
@@ -69,8 +87,10 @@ class Policy:
         allowed, denied = self._compile(actions[0], kind)
         if len(actions) > 1:
             return allows_all
-        if denied.starts or len(allowed.starts) != 1 or not allowed.ends[0]:
+        is_one_bounded_range = len(allowed.starts) == 1 and allowed.ends[0] != b""
+        if denied.starts or not is_one_bounded_range:
             return partial(self.allows, actions[0], kind=kind)
+        # A single range, such as one prefix, needs no binary search.
         low = allowed.starts[0]
         high = allowed.ends[0]
 
@@ -78,7 +98,8 @@ class Policy:
             if type(resource) is bytes:
                 return low <= resource < high
             if type(resource) is tuple:
-                return low <= resource[0] < high and b"" < resource[1] <= high
+                start, end = resource
+                return low <= start < high and end != b"" and end <= high
             return self.allows(actions[0], resource, kind)
 
         return is_in_only_range
@@ -91,20 +112,24 @@ class Policy:
     def permitted_ranges(self, action: str) -> list[tuple[bytes, bytes]]:
         """Returns the ranges in which an action is allowed and not denied, disjoint and in ascending order."""
         allowed, denied = self.ranges(action)
+        # A permitted range starts where an allowance starts or a denial ends, and the reverse holds for its end.
         starts = sorted({start for start, _ in allowed} | {end for _, end in denied if end})
         ends = sorted({end for _, end in allowed if end} | {start for start, _ in denied})
-        return [
-            (start, ends[at] if (at := bisect_right(ends, start)) < len(ends) else b"")
-            for start in starts
-            if self.allows(action, start)
-        ]
+        permitted = []
+        for start in starts:
+            if self.allows(action, start):
+                index = bisect_right(ends, start)
+                end = ends[index] if index < len(ends) else b""
+                permitted.append((start, end))
+        return permitted
 
     def denies(self, action: str, resource: str | tuple[bytes, bytes], kind: str = "") -> bool:
         """Returns whether a denial applies to the action on any part of `resource`."""
         if isinstance(resource, str):
             start = resource.encode(errors="surrogatepass")
             resource = start, start + b"\0"
-        return (self._compiled.get((action, kind)) or self._compile(action, kind))[1].overlaps(*resource)
+        _, denied = self._compiled.get((action, kind)) or self._compile(action, kind)
+        return denied.overlaps(*resource)
 
     def allows_part(self, action: str, resource: tuple[bytes, bytes]) -> bool:
         """Returns whether a grant allows the action on part of a range, and the range is not denied as a whole."""
@@ -114,9 +139,18 @@ class Policy:
     def _compile(self, action: str, kind: str) -> tuple[_Ranges, _Ranges]:
         if len(self._compiled) >= COMPILED_MAX:
             self._compiled.clear()
-        grants = [each for each in self.grants if {action, ALL} & {*each.actions}]
-        allowed = _Ranges(each for each in grants if not each.deny and each.kind in ("", kind))
-        # A check without a kind may concern resources of any kind, so every denial applies to it.
-        ranges = allowed, _Ranges(each for each in grants if each.deny and (not kind or each.kind in ("", kind)))
+        allowances = []
+        denials = []
+        for grant in self.grants:
+            if action not in grant.actions and ALL not in grant.actions:
+                continue
+            matches_kind = grant.kind in ("", kind)
+            if grant.deny:
+                # A check without a kind may concern resources of any kind, so every denial applies to it.
+                if matches_kind or not kind:
+                    denials.append(grant)
+            elif matches_kind:
+                allowances.append(grant)
+        ranges = _Ranges(allowances), _Ranges(denials)
         self._compiled[action, kind] = ranges
         return ranges

@@ -30,7 +30,8 @@ class Grant(Struct, frozen=True, omit_defaults=True):
 
     def for_prefix(self, prefix: bytes) -> Self:
         """Returns this grant for all resources whose names start with `prefix`."""
-        return msgspec.structs.replace(self, start=prefix, end=prefix_end(prefix) if prefix.strip(b"\xff") else b"")
+        has_upper_bound = prefix.strip(b"\xff") != b""
+        return msgspec.structs.replace(self, start=prefix, end=prefix_end(prefix) if has_upper_bound else b"")
 
     @property
     def is_for_name(self) -> bool:
@@ -44,7 +45,8 @@ class Grant(Struct, frozen=True, omit_defaults=True):
 
     def describe_resources(self) -> str:
         """Returns the resources as a name, `PREFIX*` or `[START, END)`."""
-        start, end = (each.decode(errors="backslashreplace") for each in (self.start, self.end))
+        start = self.start.decode(errors="backslashreplace")
+        end = self.end.decode(errors="backslashreplace")
         if self.is_for_name:
             return start
         return f"{start}*" if self.is_for_prefix else f"[{start}, {end})"

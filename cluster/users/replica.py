@@ -46,7 +46,8 @@ class UserReplica:
         self._node = node
         self._stale_s_max = stale_s_max
         self._directory: Directory | None = None
-        self._contact_s = clock.monotonic_s()
+        """The latest known users. Unlike `AccessControl.directory`, it is kept while the copy is stale."""
+        self._last_contact_s = clock.monotonic_s()
         self._gap = asyncio.Event()
         self._unsaved = asyncio.Event()
         self._is_copy_missing = False
@@ -66,7 +67,10 @@ class UserReplica:
         except KvError:
             return False
         directory = self._access.directory
-        return directory is not None and directory.version >= int(values.get(b"", b"0"))
+        if directory is None:
+            return False
+        committed_version = int(values.get(b"", b"0"))  # Keys are relative to the prefix, which is the whole key.
+        return directory.version >= committed_version
 
     async def run(self) -> None:
         """Follows kv until it is cancelled."""
@@ -94,7 +98,7 @@ class UserReplica:
         self._gap.set()
 
     def _on_contact(self, _revision: int = 0) -> None:
-        self._contact_s = self._clock.monotonic_s()
+        self._last_contact_s = self._clock.monotonic_s()
         if self._directory is not None and self._access.directory is not self._directory:
             self._access.install(self._directory)
 
@@ -122,7 +126,9 @@ class UserReplica:
             watch.cancel()
 
     async def _load_saved_copy(self) -> None:
-        if self._disk is None or not await self._disk.exists(FILE):
+        if self._disk is None:
+            return
+        if not await self._disk.exists(FILE):
             return
         with suppress(OSError, ValueError, msgspec.DecodeError):
             data = await self._disk.read(FILE)
@@ -156,15 +162,19 @@ class UserReplica:
         except OSError as error:
             if not self._is_copy_missing:
                 _log.warning("cannot save the users; an outdated copy is removed", extra={"reason": str(error)})
-            self._is_copy_missing = not await _has_contents(self._disk, FILE, data)
-            if self._is_copy_missing and await self._disk.exists(FILE):
-                await self._disk.remove(FILE)
+            is_saved = await _has_contents(self._disk, FILE, data)
+            self._is_copy_missing = not is_saved
+            if not is_saved:
+                has_outdated_copy = await self._disk.exists(FILE)
+                if has_outdated_copy:
+                    await self._disk.remove(FILE)
             await self._disk.sync_directory(".")
 
     async def _expire_when_stale(self) -> None:
         while True:
             await asyncio.sleep(STALE_POLL_S)
-            if self._clock.monotonic_s() - self._contact_s > self._stale_s_max and self._access.directory is not None:
+            is_stale = self._clock.monotonic_s() - self._last_contact_s > self._stale_s_max
+            if is_stale and self._access.directory is not None:
                 _log.warning("rejecting all stored users until kv responds")
                 self._access.install(None)
 

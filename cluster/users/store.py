@@ -72,7 +72,8 @@ class UserStore:
 
     async def load(self) -> Directory:
         """Returns the current users and roles."""
-        return Directory((await self.read())[0])
+        values, _ = await self.read()
+        return Directory(values)
 
     async def commit(self, edit: Edit[T], *, actor: str, scope: str = "") -> Committed[T]:
         """Commits the edits that `edit` makes. It is called again after a conflict. Raises ChangeRejected."""
@@ -86,33 +87,39 @@ class UserStore:
             change.check_limits()
             if await self._try_commit(change, revision, actor):
                 return Committed(result, change.directory.version + 1)
-            await asyncio.sleep(self._random.bytes(1)[0] / 5000)
+            backoff_s = self._random.bytes(1)[0] / 5000  # Up to 51 ms.
+            await asyncio.sleep(backoff_s)
         raise KvUnavailable(grpc.StatusCode.UNAVAILABLE, "too many concurrent changes to users", definite=True)
 
     async def _try_commit(self, change: Change, revision: int, actor: str) -> bool:
+        """Writes the change and its audit entry. Returns False if the store has changed since `revision`."""
         version = change.directory.version + 1
         summary = "; ".join(change.summary)[:SUMMARY_CHARACTERS_MAX]
-        entry = FORMAT + msgspec.msgpack.encode(
-            ChangeEntry(version, self._clock.wall_s(), actor, summary, self._random.bytes(8))
-        )
+        now_s = self._clock.wall_s()
+        nonce = self._random.bytes(8)
+        entry = FORMAT + msgspec.msgpack.encode(ChangeEntry(version, now_s, actor, summary, nonce))
         audit_key = AUDIT_PREFIX + b"%05d" % (version % AUDIT_ENTRIES_MAX)
         writes = {PREFIX + key: value for key, value in change.writes.items()}
         writes |= {PREFIX + VERSION_KEY: b"%d" % version, audit_key: entry}
+        is_unchanged = pb.Compare(
+            key=PREFIX + VERSION_KEY, target=pb.Compare.MOD, result=pb.Compare.LESS, mod_revision=revision + 1
+        )
         request = pb.TxnRequest(
-            compare=[
-                pb.Compare(
-                    key=PREFIX + VERSION_KEY, target=pb.Compare.MOD, result=pb.Compare.LESS, mod_revision=revision + 1
-                )
-            ],
+            compare=[is_unchanged],
             success=[_write_operation(key, value) for key, value in writes.items()],
             failure=[pb.RequestOp(request_range=pb.RangeRequest(key=audit_key))],
         )
         response = (await self.kv.txn(request)).response
-        return response.succeeded or any(pair.value == entry for pair in response.responses[0].response_range.kvs)
+        if response.succeeded:
+            return True
+        # If the response to an earlier attempt was lost, the audit entry shows that the change was committed.
+        audit_pairs = response.responses[0].response_range.kvs
+        return any(pair.value == entry for pair in audit_pairs)
 
     async def report_applied(self, node: str, version: int) -> None:
         """Records that a process enforces `version`, and will not use an older one after a restart."""
-        await self.kv.txn(pb.TxnRequest(success=[_write_operation(APPLIED_PREFIX + node.encode(), b"%d" % version)]))
+        write = _write_operation(APPLIED_PREFIX + node.encode(), b"%d" % version)
+        await self.kv.txn(pb.TxnRequest(success=[write]))
 
     async def confirm(self, version: int, nodes: Iterable[str], within_s: float = CONFIRM_S_MAX) -> list[str]:
         """Waits until `nodes` have applied `version`. Returns those that have not done so after `within_s`."""
@@ -128,7 +135,8 @@ class UserStore:
     async def recent_changes(self) -> list[ChangeEntry]:
         """Returns the audit log's entries for changes, oldest first."""
         values, _ = await self.read(AUDIT_PREFIX)
-        entries = [msgspec.msgpack.decode(each[1:], type=ChangeEntry) for each in values.values() if each[:1] == FORMAT]
+        payloads = [value.removeprefix(FORMAT) for value in values.values() if value.startswith(FORMAT)]
+        entries = [msgspec.msgpack.decode(payload, type=ChangeEntry) for payload in payloads]
         return sorted(entries, key=lambda entry: entry.version)
 
 

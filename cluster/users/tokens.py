@@ -37,8 +37,11 @@ def read_cluster_token(keys_file: str, name: str) -> str:
     """Returns the `cluster_token` for a cluster key file, or an empty string if there is no such file."""
     if not keys_file or not Path(keys_file).exists():
         return ""
-    lines = (line.strip() for line in Path(keys_file).read_text(encoding="utf-8").splitlines())
-    return next((cluster_token(b64decode(line), name) for line in lines if line and line[0] != "#"), "")
+    for raw_line in Path(keys_file).read_text(encoding="utf-8").splitlines():
+        line = raw_line.strip()
+        if line and not line.startswith("#"):
+            return cluster_token(b64decode(line), name)
+    return ""
 
 
 class Claims(NamedTuple):
@@ -76,7 +79,11 @@ def sign_payload(key: bytes, payload: str) -> str:
 
 def verify_claims(keys: Iterable[bytes], token: str) -> Claims | None:
     """Returns the claims of a token that one of `keys` has signed, or None. The caller checks the expiry."""
+    if not token.isascii():  # `compare_digest` accepts only ASCII strings.
+        return None
     payload, _, signature = token.removeprefix(SIGNED_PREFIX).partition(".")
-    if token.isascii() and any(hmac.compare_digest(derive_secret(key, f"claims {payload}"), signature) for key in keys):
-        return decode_claims(payload)
+    for key in keys:
+        expected = derive_secret(key, f"claims {payload}")
+        if hmac.compare_digest(expected, signature):
+            return decode_claims(payload)
     return None
