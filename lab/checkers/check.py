@@ -48,11 +48,10 @@ def check_history(
     started_s = monotonic_s()
     history = _filter_by_object_kind(_OBJECT_OF_MODEL.get(model, model), history)
     if model in ("register", "cas-register"):
-        verdict = _check_linearizability(
-            model, register_subhistories(history, with_cas=model == "cas-register"), [], limits, monotonic_s
-        )
+        problems = register_subhistories(history, with_cas=model == "cas-register")
+        verdict = _check_linearizability(model, problems, [], limits, monotonic_s)
     elif model == "kv":
-        seen = observed_revisions(history)
+        revisions = observed_revisions(history)
         anomalies = check_revisions(reported_revisions(history))
         verdict = _check_linearizability(
             model,
@@ -60,7 +59,7 @@ def check_history(
             anomalies,
             limits,
             monotonic_s,
-            lambda problem: is_linearizable_by_revision(problem, seen),
+            lambda problem: is_linearizable_by_revision(problem, revisions),
         )
     elif model == "list-append":
         verdict = check_list_append(history, limits)
@@ -97,9 +96,11 @@ def applicable_models(history: History) -> list[str]:
     models = {kind for kind in names if kind not in ("register", "store")}
     if "register" in names:
         models.add("cas-register" if "cas" in names["register"] else "register")
-    if store := names.get("store"):
-        models |= {"watch"} & store
-        models |= {"kv"} if store - {"watch"} else set()
+    store_operations = names.get("store", set())
+    if "watch" in store_operations:
+        models.add("watch")
+    if store_operations - {"watch"}:
+        models.add("kv")
     return [model for model in MODELS if model in models]
 
 
@@ -107,12 +108,13 @@ def _filter_by_object_kind(kind: str, history: History) -> History:
     """Drops the operations on other kinds of object. If none would remain, keeps all so that the checker
     rejects them.
     """
-    own = [
+    kinds = _object_kinds(history)
+    relevant = [
         operation
-        for operation, other in zip(history.operations, _object_kinds(history), strict=True)
-        if other in (kind, None)
+        for operation, object_kind in zip(history.operations, kinds, strict=True)
+        if object_kind in (kind, None)
     ]
-    return replace(history, operations=tuple(own)) if own else history
+    return replace(history, operations=tuple(relevant)) if relevant else history
 
 
 def _object_kinds(history: History) -> list[str | None]:
@@ -121,14 +123,14 @@ def _object_kinds(history: History) -> list[str | None]:
     Raises ModelMismatch if a `cas` could belong to either a store or a register.
     """
     kinds = [_accessed_object_kind(operation) for operation in history.operations]
-    of_cas = [kind for kind in ("store", "register") if kind in kinds] or ["register"]
+    cas_kinds = [kind for kind in ("store", "register") if kind in kinds] or ["register"]
     for index, operation in enumerate(history.operations):
         if operation.f == "cas":
-            if len(of_cas) > 1:
+            if len(cas_kinds) > 1:
                 raise ModelMismatch(
                     operation, "ambiguous between a store and a register; record the two in separate histories"
                 )
-            kinds[index] = of_cas[0]
+            kinds[index] = cas_kinds[0]
     return kinds
 
 
@@ -158,31 +160,39 @@ def _check_linearizability(
     for problem in sorted(problems, key=lambda problem: len(problem.items)):
         if passes_fast_path(problem):
             continue
-        found = linearize(problem, budget)
-        if found.answer == "no":
+        result = linearize(problem, budget)
+        if result.answer == "no":
             failed.append(problem)
-        elif found.answer == "unknown":
-            unknown.append((problem, found))
+        elif result.answer == "unknown":
+            unknown.append((problem, result))
     if failed or anomalies:
+        summary = _summarize_failures(len(failed), len(problems), contradictions=len(anomalies))
         for index, problem in enumerate(failed[: limits.anomalies_max]):
             shrink = shrink_subhistory if index < _SUBHISTORIES_SHRUNK_MAX else shrink_to_failing_prefix
-            anomalies.append(build_linearizability_anomaly(*shrink(problem, budget)))
-        parts = [f"not linearizable in {len(failed)} of {len(problems)} parts"] if failed else []
-        others = len(anomalies) - min(len(failed), limits.anomalies_max)
-        between = "a contradiction" if others == 1 else f"{others} contradictions"
-        parts += [f"{between} between the store's revisions"] if others else []
-        summary = "; ".join(parts)
+            shrunk, linearization = shrink(problem, budget)
+            anomalies.append(build_linearizability_anomaly(shrunk, linearization))
         anomalies.sort(key=lambda anomaly: len(anomaly.operations))
         return Verdict(
             "no", model, summary, operations, budget.steps, anomalies=tuple(anomalies[: limits.anomalies_max])
         )
     if unknown:
-        summary = f"gave up on {len(unknown)} of {len(problems)} parts: {unknown[0][1].reason} ({unknown[0][0].name})"
+        problem, result = unknown[0]
+        summary = f"gave up on {len(unknown)} of {len(problems)} parts: {result.reason} ({problem.name})"
         return Verdict("unknown", model, summary, operations, budget.steps)
     if not completed_count:
         return Verdict("unknown", model, "nothing to check: no operation completed", operations)
     parts_text = "one part" if len(problems) == 1 else f"{len(problems)} parts"
     return Verdict("yes", model, f"linearizable: {operations} operations in {parts_text}", operations, budget.steps)
+
+
+def _summarize_failures(failed_parts: int, total_parts: int, *, contradictions: int) -> str:
+    clauses = []
+    if failed_parts:
+        clauses.append(f"not linearizable in {failed_parts} of {total_parts} parts")
+    if contradictions:
+        counted = "a contradiction" if contradictions == 1 else f"{contradictions} contradictions"
+        clauses.append(f"{counted} between the store's revisions")
+    return "; ".join(clauses)
 
 
 judge = check_history  # The name in earlier releases.

@@ -43,7 +43,8 @@ class DependencyGraph:
     def add(self, source: int, target: int, kind: Kind, why: str) -> None:
         """Adds an edge. Ignores a transaction's dependency on itself."""
         if source != target:
-            self._edges.setdefault(source, {}).setdefault((target, kind), Dependency(source, target, kind, why))
+            outgoing = self._edges.setdefault(source, {})
+            outgoing.setdefault((target, kind), Dependency(source, target, kind, why))
             self._edges.setdefault(target, {})
 
     def edges(self, kinds: frozenset[Kind]) -> dict[int, list[Dependency]]:
@@ -56,42 +57,48 @@ class DependencyGraph:
 def strongly_connected_components(edges: Mapping[int, Sequence[Dependency]]) -> list[set[int]]:
     """Returns the strongly connected components of two or more nodes (iterative Tarjan, O(nodes + edges))."""
     index: dict[int, int] = {}
-    low: dict[int, int] = {}
+    low_link: dict[int, int] = {}
     on_stack: set[int] = set()
     stack: list[int] = []
-    found: list[set[int]] = []
+    components: list[set[int]] = []
     for start in edges:
         if start in index:
             continue
-        index[start] = low[start] = len(index)
+        index[start] = low_link[start] = len(index)
         stack.append(start)
         on_stack.add(start)
-        work = [(start, iter(edges[start]))]
-        while work:
-            node, rest = work[-1]
-            for edge in rest:
+        call_stack = [(start, iter(edges[start]))]
+        while call_stack:
+            node, unvisited_edges = call_stack[-1]
+            for edge in unvisited_edges:
                 target = edge.target
                 if target not in index:
-                    index[target] = low[target] = len(index)
+                    index[target] = low_link[target] = len(index)
                     stack.append(target)
                     on_stack.add(target)
-                    work.append((target, iter(edges[target])))
+                    call_stack.append((target, iter(edges[target])))
                     break
                 if target in on_stack:
-                    low[node] = min(low[node], index[target])
+                    low_link[node] = min(low_link[node], index[target])
             else:
-                work.pop()
-                if work:
-                    low[work[-1][0]] = min(low[work[-1][0]], low[node])
-                if low[node] == index[node]:
-                    component: set[int] = set()
-                    while node not in component:
-                        member = stack.pop()
-                        on_stack.discard(member)
-                        component.add(member)
+                call_stack.pop()
+                if call_stack:
+                    parent, _ = call_stack[-1]
+                    low_link[parent] = min(low_link[parent], low_link[node])
+                if low_link[node] == index[node]:
+                    component = _pop_component(stack, node)
+                    on_stack -= component
                     if len(component) > 1:
-                        found.append(component)
-    return found
+                        components.append(component)
+    return components
+
+
+def _pop_component(stack: list[int], root: int) -> set[int]:
+    """Pops and returns the nodes from the top of the stack down to `root`."""
+    component: set[int] = set()
+    while root not in component:
+        component.add(stack.pop())
+    return component
 
 
 def shortest_path(
@@ -121,18 +128,20 @@ def shortest_path(
 
 def find_cycles(graph: DependencyGraph) -> list[tuple[str, Cycle]]:
     """Returns each anomaly's name and shortest cycle, omitting anomalies already reported under a stronger name."""
-    found: list[tuple[str, Cycle]] = []
+    cycles: list[tuple[str, Cycle]] = []
     reported: set[str] = set()
     for suffix, order in _ORDERS:
-        for name, needed, rest in _ANOMALIES:
+        for name, first_kind, path_kinds in _ANOMALIES:
             if name in reported:
                 continue
-            cycle = _shortest_cycle(graph, needed, rest | order, several=name == "G2")
+            cycle = _shortest_cycle(graph, first_kind, path_kinds | order, needs_second_rw=name == "G2")
+            if cycle is None:
+                continue
             # A cycle without process or real-time edges was already found by an earlier search.
-            if cycle is not None and (not order or any(edge.kind in order for edge in cycle)):
+            if not order or any(edge.kind in order for edge in cycle):
                 reported.add(name)
-                found.append((name + suffix, cycle))
-    return found
+                cycles.append((name + suffix, cycle))
+    return cycles
 
 
 _ORDERS: tuple[tuple[str, frozenset[Kind]], ...] = (
@@ -140,33 +149,39 @@ _ORDERS: tuple[tuple[str, frozenset[Kind]], ...] = (
     ("-process", frozenset({"process"})),
     ("-realtime", frozenset({"process", "realtime"})),
 )
+"""The suffix of the anomaly's name and the additional edge kinds, for each round of searches."""
 _ANOMALIES: tuple[tuple[str, Kind, frozenset[Kind]], ...] = (
     ("G0", "ww", frozenset({"ww"})),
     ("G1c", "wr", frozenset({"ww", "wr"})),
     ("G-single", "rw", frozenset({"ww", "wr"})),
     ("G2", "rw", frozenset({"ww", "wr", "rw"})),
 )
+"""Each anomaly's name, the kind of its cycle's first edge, and the kinds allowed on the path back."""
 
 
-def _shortest_cycle(graph: DependencyGraph, needed: Kind, rest: frozenset[Kind], *, several: bool) -> Cycle | None:
-    """Returns the shortest cycle made of one `needed` edge and a return path of `rest` edges, or None."""
-    everything = graph.edges(rest | {needed})
-    back = graph.edges(rest)
+def _shortest_cycle(
+    graph: DependencyGraph, first_kind: Kind, path_kinds: frozenset[Kind], *, needs_second_rw: bool
+) -> Cycle | None:
+    """Returns the shortest cycle made of one `first_kind` edge and a return path of `path_kinds` edges, or None."""
+    all_edges = graph.edges(path_kinds | {first_kind})
+    path_edges = graph.edges(path_kinds)
     best: Cycle | None = None
     searches = 0
-    for component in strongly_connected_components(everything):
+    for component in strongly_connected_components(all_edges):
         for node in sorted(component):
-            for edge in everything[node]:
-                if edge.kind != needed or edge.target not in component:
+            for edge in all_edges[node]:
+                if edge.kind != first_kind or edge.target not in component:
                     continue
                 searches += 1
                 if searches > SEARCHES_MAX:
                     return best
-                path = shortest_path(back, edge.target, edge.source, component)
-                if path is None or (several and not any(step.kind == "rw" for step in path)):
+                path = shortest_path(path_edges, edge.target, edge.source, component)
+                if path is None:
+                    continue
+                if needs_second_rw and not any(step.kind == "rw" for step in path):
                     continue
                 if best is None or len(path) + 1 < len(best):
                     best = (edge, *path)
-                    if len(best) == 2:
+                    if len(best) == 2:  # No cycle is shorter.
                         return best
     return best

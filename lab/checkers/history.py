@@ -109,9 +109,9 @@ class Operation:
 
     @property
     def line_range(self) -> str:
-        return (
-            f"line {self.invoked}, no answer" if self.completed == NEVER else f"lines {self.invoked}-{self.completed}"
-        )
+        if self.completed == NEVER:
+            return f"line {self.invoked}, no answer"
+        return f"lines {self.invoked}-{self.completed}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,18 +156,18 @@ def parse_events(lines: Iterable[bytes], limits: HistoryLimits | None = None) ->
         if events > limits.events_max:
             raise HistoryUnreadable(number, f"more than {limits.events_max} events")
         try:
-            found = decoder.decode(line)
+            parsed = decoder.decode(line)
         except DECODE_ERRORS as error:
             raise HistoryUnreadable(number, f"not a valid JSON event: {error}") from error
-        if found.index is not None:
-            if found.index <= last_index:
+        if parsed.index is not None:
+            if parsed.index <= last_index:
                 raise HistoryUnreadable(
-                    number, f"index {found.index} is not greater than the previous index {last_index}"
+                    number, f"index {parsed.index} is not greater than the previous index {last_index}"
                 )
-            last_index = found.index
-        if _exceeds_nesting_depth(found.value, limits.depth_max):
+            last_index = parsed.index
+        if _exceeds_nesting_depth(parsed.value, limits.depth_max):
             raise HistoryUnreadable(number, f"value is nested deeper than {limits.depth_max}")
-        yield Event(number, found.process, found.type, found.f, found.key, found.value, found.time, found.error)
+        yield Event(number, parsed.process, parsed.type, parsed.f, parsed.key, parsed.value, parsed.time, parsed.error)
 
 
 def _exceeds_nesting_depth(value: Json, depth: int) -> bool:
@@ -187,7 +187,8 @@ def pair_events(events: Iterable[Event], name: str = "history") -> History:
             continue
         if event.type == "invoke":
             if event.process in open_operations:
-                line = open_operations[event.process][1].line
+                _, invocation = open_operations[event.process]
+                line = invocation.line
                 raise HistoryUnreadable(event.line, f"process {event.process!r} has an open operation from line {line}")
             open_operations[event.process] = (len(operations), event)
             operations.append(_pending_operation(len(operations), event))
@@ -195,9 +196,8 @@ def pair_events(events: Iterable[Event], name: str = "history") -> History:
         if event.process not in open_operations:
             raise HistoryUnreadable(event.line, f"{event.type} of process {event.process!r} has no invocation")
         number, invocation = open_operations.pop(event.process)
-        if (event.f, event.key) != (invocation.f, invocation.key) and not (
-            event.key is None and event.f == invocation.f
-        ):
+        has_matching_key = event.key is None or event.key == invocation.key
+        if event.f != invocation.f or not has_matching_key:
             asked = f"{invocation.f} of key {invocation.key!r} in line {invocation.line}"
             raise HistoryUnreadable(event.line, f"{event.f} of key {event.key!r} completes {asked}")
         operations[number] = replace(
@@ -212,17 +212,17 @@ def pair_events(events: Iterable[Event], name: str = "history") -> History:
 
 def _pending_operation(number: int, event: Event) -> Operation:
     return Operation(
-        number,
-        event.process,
-        event.f,
-        event.key,
-        event.value,
-        None,
-        "info",
-        event.line,
-        NEVER,
-        event.time_ns,
-        event.time_ns,
+        number=number,
+        process=event.process,
+        f=event.f,
+        key=event.key,
+        input=event.value,
+        output=None,
+        outcome="info",
+        invoked=event.line,
+        completed=NEVER,
+        invoked_ns=event.time_ns,
+        completed_ns=event.time_ns,
     )
 
 

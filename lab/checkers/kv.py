@@ -29,6 +29,7 @@ Store: TypeAlias = tuple[int, tuple[KeyState, ...]]
 INDETERMINATE_WITH_VERSIONS_MAX = 10
 """The most indeterminate writes with which key versions are still checked, unless a guard compares them."""
 _EMPTY: KeyState = (ABSENT, 0, 0, 0)
+_REVISION_TARGETS = ("create_revision", "mod_revision")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +54,9 @@ class KvModel:
             if kv_call.succeeded is not None and kv_call.succeeded != branch:
                 continue
             guarded = self._evaluate_guards(store, kv_call.compare, succeeded=branch)
-            after = None if guarded is None else self._apply_steps(guarded, steps, kv_call.revision)
+            if guarded is None:
+                continue
+            after = self._apply_steps(guarded, steps, kv_call.revision)
             if after is not None and after not in outcomes:
                 outcomes.append(after)
         return outcomes
@@ -61,55 +64,67 @@ class KvModel:
     def _evaluate_guards(self, store: Store, guards: tuple[Comparison, ...], *, succeeded: bool) -> Store | None:
         """Returns `store` with the revisions that the comparisons imply, or None if they cannot yield `succeeded`."""
         results: set[bool | None] = set()
-        cells = list(store[1])
+        store_revision, before = store
+        key_states = list(before)
         for guard in guards:
-            results.add(_evaluate_guard(cells[guard.key], guard))
-            if succeeded and guard.sign == "=" and guard.target in ("create_revision", "mod_revision"):
-                index = 2 if guard.target == "create_revision" else 3
-                cells[guard.key] = _resolve_revision(cells[guard.key], index, int(guard.operand))
+            results.add(_evaluate_guard(key_states[guard.key], guard))
+            if succeeded and guard.sign == "=" and guard.target in _REVISION_TARGETS:
+                key_states[guard.key] = _resolve_revision(key_states[guard.key], guard.target, int(guard.operand))
         if succeeded:
-            return None if False in results else (store[0], tuple(cells))
-        return None if results <= {True} else store
+            return None if False in results else (store_revision, tuple(key_states))
+        are_all_true = results <= {True}
+        return None if are_all_true else store
 
     def _apply_steps(self, store: Store, steps: tuple[KvStep, ...], revision: int | None) -> Store | None:
-        floor, before = store
-        cells = list(before)
-        given = 0
+        """Returns the store after a branch's steps, or None if the response contradicts them."""
+        revision_min, before = store
+        key_states = list(before)
+        write_revision = 0
         if self.revisions:
-            given = -floor - 1 if revision is None else revision
+            # An unreported revision is at least the next one, which a negative number encodes.
+            write_revision = -(revision_min + 1) if revision is None else revision
         changed = False
         for step in steps:
-            cell = cells[step.key]
+            key_state = key_states[step.key]
+            value, version, create, _ = key_state
+            exists = value != ABSENT
             if step.kind == "get":
-                seen = cell if step.seen is None else _refine_key_state(cell, step.seen, versions=self.versions)
-                if seen is None:
+                refined: KeyState | None = key_state
+                if step.seen is not None:
+                    refined = _refine_key_state(key_state, step.seen, versions=self.versions)
+                if refined is None:
                     return None
-                cells[step.key] = seen
+                key_states[step.key] = refined
                 if self.revisions and not changed:
-                    floor = max(floor, seen[2], seen[3])
+                    _, _, create, mod = refined
+                    revision_min = max(revision_min, create, mod)
             elif step.kind == "put":
                 changed = True
-                version = cell[1] + 1 if self.versions else 0
-                cells[step.key] = (step.value, version, given if cell[0] == ABSENT else cell[2], given)
+                new_version = version + 1 if self.versions else 0
+                new_create = create if exists else write_revision
+                key_states[step.key] = (step.value, new_version, new_create, write_revision)
             else:
-                exists = int(cell[0] != ABSENT)
-                if step.deleted is not None and step.deleted != exists:
+                expected_deleted = 1 if exists else 0
+                if step.deleted is not None and step.deleted != expected_deleted:
                     return None
-                changed = changed or bool(exists)
-                cells[step.key] = _EMPTY
+                changed = changed or exists
+                key_states[step.key] = _EMPTY
         if not self.revisions:
-            return (0, tuple(cells))
+            return (0, tuple(key_states))
+        if changed:
+            revision_min += 1
         if revision is None:
-            return (floor + int(changed), tuple(cells))
-        if revision < floor + int(changed):
+            return (revision_min, tuple(key_states))
+        if revision < revision_min:
             return None
-        return (revision, tuple(cells))
+        return (revision, tuple(key_states))
 
     def observed_values(self, call: Call) -> Iterable[StateValue]:
         """Returns the (key, value) pairs a call saw, plus ANY_VALUE if it saw versions, revisions or absence."""
         kv_call = _as_kv_call(call)
         observed: list[StateValue] = []
-        if self.versions or self.revisions or (kv_call.compare and (kv_call.succeeded is False or kv_call.otherwise)):
+        depends_on_failed_guard = kv_call.compare and (kv_call.succeeded is False or kv_call.otherwise)
+        if self.versions or self.revisions or depends_on_failed_guard:
             observed.append(ANY_VALUE)
         for guard in kv_call.compare:
             if guard.sign != "=":
@@ -125,13 +140,15 @@ class KvModel:
     def required_values(self, call: Call) -> Iterable[StateValue]:
         """Returns the (key, value) pairs that the call observed through its reads and successful equality guards."""
         kv_call = _as_kv_call(call)
-        guards = kv_call.compare if kv_call.succeeded else ()
-        required = [(guard.key, str(guard.operand)) for guard in guards if (guard.target, guard.sign) == ("value", "=")]
-        seen = [
-            (step.key, step.seen.value) for step in kv_call.taken_branch if step.kind == "get" and step.seen is not None
-        ]
-        required += [(key, value) for key, value in seen if value is not None]
-        return [token for token in required if token[1] != ABSENT]
+        required: list[StateValue] = []
+        if kv_call.succeeded:
+            equalities = [guard for guard in kv_call.compare if guard.target == "value" and guard.sign == "="]
+            required += [(guard.key, str(guard.operand)) for guard in equalities]
+        for step in kv_call.taken_branch:
+            value = None if step.seen is None else step.seen.value
+            if step.kind == "get" and value is not None:
+                required.append((step.key, value))
+        return [(key, value) for key, value in required if value != ABSENT]
 
     def possible_writes(self, call: Call) -> Iterable[StateValue]:
         return [
@@ -141,10 +158,11 @@ class KvModel:
     def as_confirmed_write(self, call: Call, written: StateValue) -> Call | None:
         """Returns the transaction with the branch that wrote `written` marked as taken, or None if both write it."""
         kv_call = _as_kv_call(call)
-        wrote = [
-            any((step.key, step.value) == written for step in branch) for branch in (kv_call.then, kv_call.otherwise)
-        ]
-        return None if all(wrote) else (replace(kv_call, succeeded=wrote[0]),)
+        then_writes = any((step.key, step.value) == written for step in kv_call.then)
+        otherwise_writes = any((step.key, step.value) == written for step in kv_call.otherwise)
+        if then_writes and otherwise_writes:
+            return None
+        return (replace(kv_call, succeeded=then_writes),)
 
     def anonymize_unobserved(self, call: Call, named: AbstractSet[StateValue]) -> Call:
 
@@ -173,14 +191,16 @@ class KvModel:
         relaxed: list[tuple[tuple[SearchItem, ...], Model]] = []
         for revisions in (False, True):
             machine = KvModel(self.keys, versions=False, revisions=revisions)
-            wanted = {"value"} | ({"create_revision", "mod_revision"} if revisions else set())
-            if machine == self or not targets <= wanted or (revisions and not self.revisions):
+            if machine == self or (revisions and not self.revisions):
                 continue
-            kept = (
-                SearchItem(item.operation, (_strip_metadata(_as_kv_call(item.call), revisions),), item.pending)
-                for item in items
+            supported_targets = {"value", *_REVISION_TARGETS} if revisions else {"value"}
+            if not targets <= supported_targets:
+                continue
+            stripped = tuple(
+                SearchItem(item.operation, (_strip_metadata(call, revisions),), item.pending)
+                for item, call in zip(items, calls, strict=True)
             )
-            relaxed.append((tuple(kept), machine))
+            relaxed.append((stripped, machine))
         return relaxed
 
     def describe(self, call: Call) -> str:
@@ -190,9 +210,8 @@ class KvModel:
             return ", ".join(self._describe_step(step) for step in kv_call.then) + at
         guards = " and ".join(f"{self._key_label(g.key)}{g.target} {g.sign} {g.operand}" for g in kv_call.compare)
         result = {True: "yes", False: "no", None: "?"}[kv_call.succeeded]
-        return (
-            f"if {guards} ({result}): " + (", ".join(map(self._describe_step, kv_call.taken_branch)) or "nothing") + at
-        )
+        steps = ", ".join(map(self._describe_step, kv_call.taken_branch)) or "nothing"
+        return f"if {guards} ({result}): {steps}{at}"
 
     def _key_label(self, key: int) -> str:
         return f"{self.keys[key]} " if len(self.keys) > 1 else ""
@@ -215,16 +234,17 @@ class KvModel:
         return f"get {key}{seen.value}{rest}"
 
     def describe_state(self, state: State) -> str:
-        store = cast("Store", state)
+        store_revision, key_states = cast("Store", state)
         parts = []
-        for index, (value, version, create, mod) in enumerate(store[1]):
+        for index, (value, version, create, mod) in enumerate(key_states):
             text = self._key_label(index) + ("absent" if value == ABSENT else value)
             if self.versions and version:
                 text += f" version {version}"
             if self.revisions and mod:
                 text += f" mod {_revision_text(mod)} create {_revision_text(create)}"
             parts.append(text)
-        return ", ".join(parts) + (f" (revision {store[0]})" if self.revisions else "")
+        suffix = f" (revision {store_revision})" if self.revisions else ""
+        return ", ".join(parts) + suffix
 
 
 def _as_kv_call(call: Call) -> KvCall:
@@ -237,11 +257,7 @@ def _strip_metadata(call: KvCall, revisions: bool) -> KvCall:
     def strip_step(step: KvStep) -> KvStep:
         if step.seen is None:
             return step
-        seen = (
-            GetResult(step.seen.value, None, step.seen.create, step.seen.mod)
-            if revisions
-            else GetResult(step.seen.value)
-        )
+        seen = replace(step.seen, version=None) if revisions else GetResult(step.seen.value)
         return replace(step, seen=seen)
 
     then = tuple(map(strip_step, call.then))
@@ -249,44 +265,50 @@ def _strip_metadata(call: KvCall, revisions: bool) -> KvCall:
     return replace(call, then=then, otherwise=otherwise, revision=call.revision if revisions else None)
 
 
-def _resolve_revision(cell: KeyState, place: int, number: int) -> KeyState:
-    """Returns `cell` with create_revision (`place` 2) or mod_revision (3) set to `number` if it was unknown."""
-    value, version, create, mod = cell
-    if place == 2:
+def _resolve_revision(key_state: KeyState, target: str, number: int) -> KeyState:
+    """Returns `key_state` with the revision that `target` names set to `number` if it was unknown."""
+    value, version, create, mod = key_state
+    if target == "create_revision":
         return (value, version, number if create < 0 else create, mod)
     return (value, version, create, number if mod < 0 else mod)
 
 
-def _refine_key_state(cell: KeyState, seen: GetResult, *, versions: bool) -> KeyState | None:
+def _refine_key_state(key_state: KeyState, seen: GetResult, *, versions: bool) -> KeyState | None:
     """Returns the key's state updated with a get's result, or None if the two contradict each other."""
-    value, version, create, mod = cell
+    value, version, create, mod = key_state
     if seen.value is not None and seen.value != value:
         return None
     if versions and seen.version is not None and seen.version != version:
         return None
-    for index, reported, held in ((2, seen.create, create), (3, seen.mod, mod)):
+    for target, reported, actual in (("create_revision", seen.create, create), ("mod_revision", seen.mod, mod)):
         if reported is None:
             continue
-        if reported != held if held >= 0 else reported < -held:
+        is_known = actual >= 0
+        is_consistent = reported == actual if is_known else reported >= -actual
+        if not is_consistent:
             return None
-        cell = _resolve_revision(cell, index, reported)
-    return cell
+        key_state = _resolve_revision(key_state, target, reported)
+    return key_state
 
 
-def _evaluate_guard(cell: KeyState, guard: Comparison) -> bool | None:
+def _evaluate_guard(key_state: KeyState, guard: Comparison) -> bool | None:
     """Evaluates a guard. Returns None if the result depends on an unknown revision."""
-    value, version, create, mod = cell
-    held = {"value": 0, "version": version, "create_revision": create, "mod_revision": mod}[guard.target]
+    value, version, create, mod = key_state
     if guard.target == "value":
-        if guard.sign == "=" or guard.operand == ABSENT:
-            return (value == guard.operand) == (guard.sign == "=")
+        if guard.sign == "=":
+            return value == guard.operand
+        if guard.operand == ABSENT:
+            return value != ABSENT
         # As in etcd, every value comparison on an absent key is false, including "!=".
         return value not in (ABSENT, guard.operand)
+    actual = {"version": version, "create_revision": create, "mod_revision": mod}[guard.target]
     operand = int(guard.operand)
-    if held < 0:
-        below = operand < -held
-        return {"=": False, "!=": True, "<": False, ">": True}[guard.sign] if below else None
-    return {"=": held == operand, "!=": held != operand, "<": held < operand, ">": held > operand}[guard.sign]
+    if actual < 0:
+        lower_bound = -actual
+        if operand >= lower_bound:
+            return None
+        return guard.sign in ("!=", ">")
+    return {"=": actual == operand, "!=": actual != operand, "<": actual < operand, ">": actual > operand}[guard.sign]
 
 
 def _revision_text(revision: int) -> str:
@@ -295,7 +317,7 @@ def _revision_text(revision: int) -> str:
 
 def kv_subhistories(history: History) -> list[SubHistory]:
     """Returns one sub-history for each set of keys connected by transactions. Raises ModelMismatch."""
-    parents: dict[str, str] = {}
+    parents: dict[str, str] = {}  # A union-find structure over the keys.
 
     def find_root(key: str) -> str:
         while parents[key] != key:
@@ -326,15 +348,17 @@ def kv_subhistories(history: History) -> list[SubHistory]:
 
 def _build_subhistory(keys: list[str], operations: list[Operation]) -> SubHistory:
     key_indexes = {key: index for index, key in enumerate(keys)}
-    parsed = [(operation, parse_call(operation, key_indexes)) for operation in operations]
-    calls = [call for _, call in parsed if call is not None]
-    guards = any(guard.target == "version" for call in calls for guard in call.compare)
-    lost = sum(operation.outcome == "info" for operation, call in parsed if call is not None)
-    versions = guards or (lost <= INDETERMINATE_WITH_VERSIONS_MAX and _observes_key_versions(calls))
+    items = []
+    calls = []
+    for operation in operations:
+        call = parse_call(operation, key_indexes)
+        if call is not None:
+            calls.append(call)
+            items.append(SearchItem(operation, (call,), pending=operation.outcome == "info"))
+    compares_versions = any(guard.target == "version" for call in calls for guard in call.compare)
+    has_few_indeterminate = sum(item.pending for item in items) <= INDETERMINATE_WITH_VERSIONS_MAX
+    versions = compares_versions or (has_few_indeterminate and _observes_key_versions(calls))
     machine = KvModel(tuple(keys), versions, _observes_revisions(calls))
-    items = [
-        SearchItem(operation, (call,), operation.outcome == "info") for operation, call in parsed if call is not None
-    ]
     name = f"key {keys[0]}" if len(keys) == 1 else f"keys {', '.join(keys)}"
     return SubHistory(name, tuple(items), machine)
 
@@ -346,7 +370,7 @@ def _observes_key_versions(calls: list[KvCall]) -> bool:
 def _observes_revisions(calls: list[KvCall]) -> bool:
     if any(call.revision is not None for call in calls):
         return True
-    if any(guard.target in ("create_revision", "mod_revision") for call in calls for guard in call.compare):
+    if any(guard.target in _REVISION_TARGETS for call in calls for guard in call.compare):
         return True
     steps = [step for call in calls for step in call.then + call.otherwise]
     return any(step.seen and (step.seen.create is not None or step.seen.mod is not None) for step in steps)

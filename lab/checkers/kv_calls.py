@@ -24,6 +24,7 @@ TXN_OPERATIONS_MAX = 128
 """Maximum operations per transaction branch (etcd's default)."""
 _TARGETS = ("value", "version", "create_revision", "mod_revision")
 _SIGNS = ("=", "!=", "<", ">")
+_SHAPE_ERROR = "compare is [key, target, sign, operand], an operation [name, key, ...]"
 _Kind: TypeAlias = Literal["put", "get", "delete"]
 
 
@@ -74,7 +75,10 @@ class KvCall:
 
     @property
     def branches(self) -> tuple[tuple[KvStep, ...], ...]:
-        return {True: (self.then,), False: (self.otherwise,), None: (self.then, self.otherwise)}[self.succeeded]
+        """The branches that the transaction may have taken."""
+        if self.succeeded is None:
+            return (self.then, self.otherwise)
+        return (self.taken_branch,)
 
     @property
     def taken_branch(self) -> tuple[KvStep, ...]:
@@ -92,9 +96,9 @@ def accessed_keys(operation: Operation) -> list[Key]:
     if operation.f != "txn":
         return [operation.key]
     request = as_json_object(operation, operation.input)
-    keys = [_parse_key(operation, guard, 4) for guard in _as_list(operation, request.get("compare"))]
+    keys = [_parse_comparison_key(operation, guard) for guard in _as_list(operation, request.get("compare"))]
     for branch in ("then", "else"):
-        keys += [_parse_key(operation, step, 1) for step in _as_list(operation, request.get(branch))]
+        keys += [_parse_step_key(operation, step) for step in _as_list(operation, request.get(branch))]
     return keys
 
 
@@ -108,29 +112,15 @@ def parse_call(operation: Operation, places: dict[str, int]) -> KvCall | None:
     index = places[canonical_json(operation.key)]
     output = operation.output if completed else None
     if operation.f == "get":
-        return (
-            KvCall(
-                (),
-                (KvStep("get", index, seen=_parse_get_result(operation, output)),),
-                (),
-                True,
-                _parse_revision(operation),
-            )
-            if completed
-            else None
-        )
+        if not completed:
+            return None
+        return _single_step_call(operation, KvStep("get", index, seen=_parse_get_result(operation, output)))
     response = as_json_object(operation, output)
     if operation.f == "put":
-        return KvCall(
-            (),
-            (KvStep("put", index, _parse_put_value(operation, operation.input)),),
-            (),
-            True,
-            _parse_revision(operation),
-        )
+        return _single_step_call(operation, KvStep("put", index, _parse_put_value(operation, operation.input)))
     if operation.f == "delete":
         deleted = get_integer_field(operation, response, "deleted")
-        return KvCall((), (KvStep("delete", index, deleted=deleted),), (), True, _parse_revision(operation))
+        return _single_step_call(operation, KvStep("delete", index, deleted=deleted))
     if operation.f != "cas":
         raise ModelMismatch(operation, "a key-value store supports only put, get, delete, cas and txn")
     if not isinstance(operation.input, list) or len(operation.input) != 2:
@@ -138,9 +128,12 @@ def parse_call(operation: Operation, places: dict[str, int]) -> KvCall | None:
     old, new = operation.input
     guard = Comparison(index, "value", "=", canonical_json(old))
     then = (KvStep("put", index, _parse_put_value(operation, new)),)
-    return KvCall(
-        (guard,), then, (), _parse_succeeded(operation, response) if completed else None, _parse_revision(operation)
-    )
+    succeeded = _parse_succeeded(operation, response) if completed else None
+    return KvCall(compare=(guard,), then=then, otherwise=(), succeeded=succeeded, revision=_parse_revision(operation))
+
+
+def _single_step_call(operation: Operation, step: KvStep) -> KvCall:
+    return KvCall(compare=(), then=(step,), otherwise=(), succeeded=True, revision=_parse_revision(operation))
 
 
 def parse_call_with_keys(operation: Operation) -> tuple[KvCall | None, list[str]]:
@@ -149,44 +142,56 @@ def parse_call_with_keys(operation: Operation) -> tuple[KvCall | None, list[str]
     return parse_call(operation, {key: index for index, key in enumerate(keys)}), keys
 
 
-def _parse_txn(operation: Operation, places: dict[str, int]) -> KvCall | None:
+def _parse_txn(operation: Operation, key_indexes: dict[str, int]) -> KvCall | None:
     completed = operation.outcome == "ok"
     request = as_json_object(operation, operation.input)
     response = as_json_object(operation, operation.output) if completed else {}
     succeeded = _parse_succeeded(operation, response) if completed else None
     results = _as_list(operation, response.get("results"))
-    branches: list[tuple[KvStep, ...]] = []
-    for name, chosen in (("then", succeeded is True), ("else", succeeded is False)):
-        steps = _as_list(operation, request.get(name))
-        if len(steps) > TXN_OPERATIONS_MAX:
-            raise ModelMismatch(operation, f"more than {TXN_OPERATIONS_MAX} operations in a branch")
-        step_results = results if chosen and results else [None] * len(steps)
-        if len(step_results) != len(steps):
-            raise ModelMismatch(operation, f"{len(step_results)} results for {len(steps)} operations")
-        known = chosen and bool(results)
-        branches.append(
-            tuple(_parse_step(operation, s, r, places, known=known) for s, r in zip(steps, step_results, strict=True))
-        )
-    guards = tuple(_parse_comparison(operation, guard, places) for guard in _as_list(operation, request.get("compare")))
-    call = KvCall(guards, branches[0], branches[1], succeeded, _parse_revision(operation))
-    return call if completed or any(step.kind != "get" for branch in branches for step in branch) else None
+    then = _parse_branch(operation, request.get("then"), results if succeeded is True else [], key_indexes)
+    otherwise = _parse_branch(operation, request.get("else"), results if succeeded is False else [], key_indexes)
+    comparisons = _as_list(operation, request.get("compare"))
+    guards = tuple(_parse_comparison(operation, guard, key_indexes) for guard in comparisons)
+    is_read_only = all(step.kind == "get" for step in then + otherwise)
+    if is_read_only and not completed:
+        return None
+    return KvCall(guards, then, otherwise, succeeded, _parse_revision(operation))
 
 
-def _parse_step(operation: Operation, step: Json, result: Json, places: dict[str, int], *, known: bool) -> KvStep:
-    index = places[canonical_json(_parse_key(operation, step, 1))]
-    parts = cast("list[Json]", step)
-    if parts[0] == "put" and len(parts) == 3:
-        return KvStep("put", index, _parse_put_value(operation, parts[2]))
-    if parts[0] == "get" and len(parts) == 2:
-        return KvStep("get", index, seen=_parse_get_result(operation, result) if known else None)
-    if parts[0] == "delete" and len(parts) == 2:
-        deleted = get_integer_field(operation, as_json_object(operation, result), "deleted") if known else None
+def _parse_branch(
+    operation: Operation, branch: Json, results: list[Json], key_indexes: dict[str, int]
+) -> tuple[KvStep, ...]:
+    """Parses one branch of a transaction. `results` is empty if the response has none for this branch."""
+    steps = _as_list(operation, branch)
+    if len(steps) > TXN_OPERATIONS_MAX:
+        raise ModelMismatch(operation, f"more than {TXN_OPERATIONS_MAX} operations in a branch")
+    if not results:
+        return tuple(_parse_step(operation, step, None, key_indexes, has_result=False) for step in steps)
+    if len(results) != len(steps):
+        raise ModelMismatch(operation, f"{len(results)} results for {len(steps)} operations")
+    return tuple(
+        _parse_step(operation, step, result, key_indexes, has_result=True)
+        for step, result in zip(steps, results, strict=True)
+    )
+
+
+def _parse_step(
+    operation: Operation, step: Json, result: Json, key_indexes: dict[str, int], *, has_result: bool
+) -> KvStep:
+    index = key_indexes[canonical_json(_parse_step_key(operation, step))]
+    kind, _, *arguments = cast("list[Json]", step)
+    if kind == "put" and len(arguments) == 1:
+        return KvStep("put", index, _parse_put_value(operation, arguments[0]))
+    if kind == "get" and not arguments:
+        return KvStep("get", index, seen=_parse_get_result(operation, result) if has_result else None)
+    if kind == "delete" and not arguments:
+        deleted = get_integer_field(operation, as_json_object(operation, result), "deleted") if has_result else None
         return KvStep("delete", index, deleted=deleted)
     raise ModelMismatch(operation, 'expected ["put", key, value], ["get", key] or ["delete", key]')
 
 
-def _parse_comparison(operation: Operation, guard: Json, places: dict[str, int]) -> Comparison:
-    index = places[canonical_json(_parse_key(operation, guard, 4))]
+def _parse_comparison(operation: Operation, guard: Json, key_indexes: dict[str, int]) -> Comparison:
+    index = key_indexes[canonical_json(_parse_comparison_key(operation, guard))]
     _, target, sign, operand = cast("list[Json]", guard)
     if target not in _TARGETS or sign not in _SIGNS:
         raise ModelMismatch(operation, f"compare by {_TARGETS} with {_SIGNS}, not {target!r} {sign!r}")
@@ -252,12 +257,23 @@ def _as_list(operation: Operation, value: Json) -> list[Json]:
     return value
 
 
-def _parse_key(operation: Operation, step: Json, position: int) -> Key:
-    """Returns the key of a transaction `step`, which is a comparison if `position` is 4, else an operation."""
+def _parse_comparison_key(operation: Operation, guard: Json) -> Key:
+    parts = _as_list(operation, guard)
+    if len(parts) != 4:
+        raise ModelMismatch(operation, _SHAPE_ERROR)
+    key, *_ = parts
+    return _as_key(operation, key)
+
+
+def _parse_step_key(operation: Operation, step: Json) -> Key:
     parts = _as_list(operation, step)
-    if len(parts) < 2 or (position == 4 and len(parts) != 4):
-        raise ModelMismatch(operation, "compare is [key, target, sign, operand], an operation [name, key, ...]")
-    key = parts[0] if position == 4 else parts[1]
+    if len(parts) < 2:
+        raise ModelMismatch(operation, _SHAPE_ERROR)
+    _, key, *_ = parts
+    return _as_key(operation, key)
+
+
+def _as_key(operation: Operation, key: Json) -> Key:
     if type(key) is not str and type(key) is not int:
         raise ModelMismatch(operation, "a key must be a string or an integer")
     return key

@@ -56,8 +56,8 @@ def check_leases(history: History, limits: CheckLimits) -> Verdict:
         anomalies += _check_no_early_expiry(lease)
         anomalies += _check_no_reappearance(lease)
         anomalies += _check_atomic_key_deletion(lease)
-    good = f"{len(leases)} leases: none expired early, reappeared or lost only some of its keys"
-    return verdict_from_anomalies("lease", anomalies, answered, good, limits)
+    success_summary = f"{len(leases)} leases: none expired early, reappeared or lost only some of its keys"
+    return verdict_from_anomalies("lease", anomalies, answered, success_summary, limits)
 
 
 def _record_operation(lease: _LeaseObservations, operation: Operation) -> None:
@@ -97,10 +97,10 @@ def _record_operation(lease: _LeaseObservations, operation: Operation) -> None:
 def _infer_state_from_key_reads(lease: _LeaseObservations) -> None:
     """Infers lease state from key reads: live if any key exists, gone if all attached keys are missing."""
     for look, keys in lease.looks:
-        surely = [each for each in lease.attached if each.precedes(look)]
+        has_attached_keys = any(attach.precedes(look) for attach in lease.attached)
         if keys:
             lease.seen.append((look, "there"))
-        elif surely:
+        elif has_attached_keys:
             lease.seen.append((look, "gone"))
     lease.seen.sort(key=lambda seen: seen[0].invoked)
 
@@ -109,7 +109,10 @@ def _check_no_early_expiry(lease: _LeaseObservations) -> list[Anomaly]:
     """Checks that the lease was not seen to be gone within its TTL, unless it may have been revoked."""
     anomalies = []
     for gone, state in lease.seen:
-        if state == "there" or any(revoke.invoked < gone.completed for revoke in lease.revokes):
+        if state == "there":
+            continue
+        may_be_revoked = any(revoke.invoked < gone.completed for revoke in lease.revokes)
+        if may_be_revoked:
             continue
         for promise, ttl_s in lease.promises:
             # The TTL started after the request was sent, so this is the earliest valid expiry.
@@ -130,16 +133,16 @@ def _check_no_reappearance(lease: _LeaseObservations) -> list[Anomaly]:
     anomalies = []
     ended = [seen for seen, state in lease.seen if state == "gone"]
     ended += [revoke for revoke in lease.revokes if revoke.outcome == "ok"]
-    first = min(ended, key=lambda operation: operation.completed, default=None)
-    if first is None:
+    first_end = min(ended, key=lambda operation: operation.completed, default=None)
+    if first_end is None:
         return []
     for seen, state in lease.seen:
-        if state == "there" and first.precedes(seen):
+        if state == "there" and first_end.precedes(seen):
             text = (
                 f"lease {lease.name} existed for the {seen.f} of {seen.line_range}, after its end was observed by the "
-                f"{first.f} of {first.line_range}"
+                f"{first_end.f} of {first_end.line_range}"
             )
-            anomalies.append(_anomaly("came-back", text, seen, first))
+            anomalies.append(_anomaly("came-back", text, seen, first_end))
     return anomalies
 
 
@@ -147,7 +150,8 @@ def _check_atomic_key_deletion(lease: _LeaseObservations) -> list[Anomaly]:
     """Checks that a read of a lease's keys (`look`) returns either none or all that were attached before it."""
     anomalies = []
     for look, keys in lease.looks:
-        missing = [each for each in lease.attached if each.precedes(look) and canonical_json(each.input) not in keys]
+        attached_before = [attach for attach in lease.attached if attach.precedes(look)]
+        missing = [attach for attach in attached_before if canonical_json(attach.input) not in keys]
         if keys and missing:
             text = (
                 f"lease {lease.name}: the look of {look.line_range} shows {', '.join(sorted(keys))}, but not "

@@ -25,6 +25,7 @@ Concurrency and Computation 2017; Athalye, Porcupine.
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import accumulate, pairwise
 from typing import TypeAlias
 
 from lab.checkers.history import NEVER
@@ -32,7 +33,13 @@ from lab.checkers.model_interface import Call, SearchItem, State, SubHistory, si
 from lab.checkers.verdict import CheckLimits, Validity
 
 SearchPath: TypeAlias = "tuple[SearchPath, tuple[int, ...], int] | None"
-"""A partial linearization as a linked list: (previous path, item indexes, state number)."""
+"""A partial linearization as a linked list: (previous path, item indexes, state number). The index of a pending
+operation is -1 - b, where b is its bit in `_SearchFrame.pending`.
+"""
+_Transitions: TypeAlias = dict[int, tuple[int, ...]]
+"""The cached results of one call: the possible next states, by state number."""
+_NONE = -1
+"""The value of an unset state number, class number, item index or line number."""
 _STEPS_BETWEEN_CLOCK_READINGS = 2048
 
 
@@ -78,14 +85,32 @@ def linearize(problem: SubHistory, budget: SearchBudget) -> Linearization:
 class _SearchFrame:
     """A node of the depth-first search: a partial linearization, its model state and the untried next calls."""
 
-    __slots__ = ("base", "came_from", "candidates", "lifted", "path", "pending", "state", "used", "window")
+    __slots__ = (
+        "base",
+        "candidates",
+        "lifted",
+        "path",
+        "pending",
+        "pending_class",
+        "previous_state",
+        "state",
+        "window",
+    )
 
     def __init__(
-        self, lifted: tuple[int, ...], used: int, state: int, base: int, window: int, pending: int, path: SearchPath
+        self,
+        lifted: tuple[int, ...],
+        pending_class: int,
+        state: int,
+        base: int,
+        window: int,
+        pending: int,
+        path: SearchPath,
     ) -> None:
         self.lifted = lifted
-        self.used = used
-        """The equivalence class of the pending call that led to this frame, or -1 if a completed call did."""
+        """The completed operations that this frame has removed from the linked list."""
+        self.pending_class = pending_class
+        """The equivalence class of the pending call that led to this frame, or _NONE if a completed call did."""
         self.state = state
         self.base = base
         """The index below which all completed operations are linearized."""
@@ -94,8 +119,8 @@ class _SearchFrame:
         self.pending = pending
         """Bitmap of the linearized pending operations, with one contiguous bit range per equivalence class."""
         self.path = path
-        self.came_from = -1
-        """The state before the last operation, used to prune next operations that make it redundant; -1 if unused."""
+        self.previous_state = _NONE
+        """The state before the last operation, if the search prunes next operations that make it redundant."""
         self.candidates: list[tuple[int, int]] = []
         """A stack of (move, next state): a move is a completed operation's index, or -1 - c for pending class c."""
 
@@ -104,147 +129,163 @@ class _LinearizationSearch:
     def __init__(self, problem: SubHistory, budget: SearchBudget) -> None:
         self._machine = problem.machine
         self._budget = budget
-        completed = sorted(
-            (item for item in problem.items if not item.pending), key=lambda item: item.operation.invoked
-        )
-        waiting: dict[Call, list[SearchItem]] = {}
-        for item in sorted((item for item in problem.items if item.pending), key=lambda item: item.operation.invoked):
-            waiting.setdefault(item.call, []).append(item)
+        items = sorted(problem.items, key=lambda item: item.operation.invoked)
+        completed = [item for item in items if not item.pending]
+        pending_by_call: dict[Call, list[SearchItem]] = {}
+        for item in items:
+            if item.pending:
+                pending_by_call.setdefault(item.call, []).append(item)
         self._completed = completed
-        self._classes = list(waiting.values())
-        self._used = [0] * len(self._classes)
-        widths = [0]
-        for members in self._classes:
-            widths.append(widths[-1] + len(members))
-        self._offsets = widths
+        self._pending_classes = list(pending_by_call.values())
+        """The equivalence classes of pending operations, each in invocation order."""
+        self._used_counts = [0] * len(self._pending_classes)
+        """The number of linearized operations in each class."""
+        self._class_offsets = [0, *accumulate(map(len, self._pending_classes))]
+        """The first bit of each class in `_SearchFrame.pending`."""
         self._build_linked_list()
         self._states: list[State] = []
-        self._numbers: dict[State, int] = {}
-        tables: dict[Call, dict[int, tuple[int, ...]]] = {}
-        self._tables = [tables.setdefault(item.call, {}) for item in completed]
+        self._state_numbers: dict[State, int] = {}
+        transitions_by_call: dict[Call, _Transitions] = {}
+        self._transitions = [transitions_by_call.setdefault(item.call, {}) for item in completed]
         self._is_read_only = [problem.machine.written_value(item.call) is None for item in completed]
-        self._class_tables: list[dict[int, tuple[int, ...]]] = [{} for _ in self._classes]
+        self._class_transitions: list[_Transitions] = [{} for _ in self._pending_classes]
         self._remaining = len(completed)
-        self._furthest_line = -1
-        self._furthest: tuple[SearchPath, int] = (None, -1)
+        """The number of completed operations that are not yet linearized."""
+        self._furthest_line = _NONE
+        self._furthest_path: SearchPath = None
+        self._furthest_item = _NONE
+        """The completed operation with the latest return that the search has reached, along `_furthest_path`."""
 
     def _build_linked_list(self) -> None:
         """Builds the linked list. Node i is the call of item i, node n + i its return, and node 2n the sentinel."""
         count = len(self._completed)
-        events = [(item.operation.invoked, i) for i, item in enumerate(self._completed)]
-        # An observed write returns directly after its reader, so a failed search is stuck on the reader.
-        events += [(item.completion_line, count + i) for i, item in enumerate(self._completed) if item.deadline is None]
-        events += [
-            (item.completion_line, 2 * count + i) for i, item in enumerate(self._completed) if item.deadline is not None
-        ]
-        order = [2 * count, *(node if node < 2 * count else node - count for _, node in sorted(events))]
-        self._next = [0] * (2 * count + 1)
-        self._previous = [0] * (2 * count + 1)
-        for left, right in zip(order, order[1:] + order[:1], strict=True):
+        sentinel = 2 * count
+        events: list[tuple[int, bool, int]] = []
+        for index, item in enumerate(self._completed):
+            events.append((item.operation.invoked, False, index))
+            # An observed write returns directly after its reader, so a failed search is stuck on the reader.
+            sorts_last_in_line = item.deadline is not None
+            events.append((item.completion_line, sorts_last_in_line, count + index))
+        order = [sentinel, *(node for _, _, node in sorted(events))]
+        self._next = [0] * (sentinel + 1)
+        self._previous = [0] * (sentinel + 1)
+        for left, right in pairwise([*order, sentinel]):
             self._next[left] = right
             self._previous[right] = left
 
-    def _unlink_operation(self, place: int) -> None:
+    def _unlink_operation(self, index: int) -> None:
         following = self._next
         previous = self._previous
-        for node in (place, place + len(self._completed)):
+        for node in (index, index + len(self._completed)):
             left = previous[node]
             right = following[node]
             following[left] = right
             previous[right] = left
         self._remaining -= 1
 
-    def _relink_operation(self, place: int) -> None:
+    def _relink_operation(self, index: int) -> None:
         following = self._next
         previous = self._previous
-        for node in (place + len(self._completed), place):
+        for node in (index + len(self._completed), index):
             following[previous[node]] = node
             previous[following[node]] = node
         self._remaining += 1
 
     def _intern_state(self, state: State) -> int:
-        number = self._numbers.get(state)
+        number = self._state_numbers.get(state)
         if number is None:
-            number = self._numbers[state] = len(self._states)
+            number = self._state_numbers[state] = len(self._states)
             self._states.append(state)
         return number
 
-    def _next_states(self, table: dict[int, tuple[int, ...]], call: Call, state: int) -> tuple[int, ...]:
+    def _next_states(self, table: _Transitions, call: Call, state: int) -> tuple[int, ...]:
         after = table.get(state)
         if after is None:
-            after = tuple(self._intern_state(each) for each in self._machine.step(self._states[state], call))
+            after = tuple(map(self._intern_state, self._machine.step(self._states[state], call)))
             table[state] = after
         return after
 
     def _expand_frame(self, frame: _SearchFrame) -> None:
         """Linearizes the operations that need no branching, and lists the candidates for the next step."""
         following = self._next
-        tables = self._tables
+        transitions = self._transitions
         completed = self._completed
         is_read_only = self._is_read_only
         count = len(completed)
         state = frame.state
         candidates: list[tuple[int, int]] = []
         lifted: list[int] = []
-        same = (state,)
-        node = following[2 * count]
-        while node < count:
-            after = tables[node].get(state)
+        unchanged = (state,)
+        sentinel = 2 * count
+        node = following[sentinel]
+        while node < count:  # Only the calls before the first return can come next.
+            after = transitions[node].get(state)
             if after is None:
-                after = self._next_states(tables[node], completed[node].call, state)
-            if after == same and is_read_only[node]:
+                after = self._next_states(transitions[node], completed[node].call, state)
+            if after == unchanged and is_read_only[node]:
                 left = self._previous[node]
                 self._unlink_operation(node)
                 lifted.append(node)
                 frame.window |= 1 << (node - frame.base)
                 node = following[left]
                 continue
-            candidates += [(node, each) for each in after]
+            candidates += [(node, next_state) for next_state in after]
             node = following[node]
         if lifted:
             frame.lifted += tuple(lifted)
             frame.path = (frame.path, tuple(lifted), state)
+        # The window slides past its linearized prefix, so that equal configurations have equal keys.
         window = frame.window
-        ones = (~window & (window + 1)).bit_length() - 1
-        frame.window = window >> ones
-        frame.base += ones
+        lowest_clear_bit = ~window & (window + 1)
+        prefix_length = lowest_clear_bit.bit_length() - 1
+        frame.window = window >> prefix_length
+        frame.base += prefix_length
         if not self._remaining:
             return
         if len(candidates) > 1:
             # Heuristic: try the operation that returns first. Candidates are popped from the end of the list.
             candidates.sort(key=lambda candidate: -completed[candidate[0]].completion_line)
-        first_return = completed[node - count].completion_line
-        if first_return > self._furthest_line:
-            self._furthest_line = first_return
-            self._furthest = (frame.path, node - count)
-        waiting: list[tuple[int, int]] = []
-        for number, members in enumerate(self._classes):
-            used = self._used[number]
-            if used < len(members) and members[used].operation.invoked < first_return:
-                after = self._next_states(self._class_tables[number], members[used].call, state)
-                waiting += [(-1 - number, each) for each in after if each != state]
-        candidates = waiting + candidates
-        if frame.came_from >= 0 and not lifted:
-            candidates = [each for each in candidates if not self._reaches_same_state_from(each, frame.came_from)]
+        first_to_return = node - count
+        return_line = completed[first_to_return].completion_line
+        if return_line > self._furthest_line:
+            self._furthest_line = return_line
+            self._furthest_path = frame.path
+            self._furthest_item = first_to_return
+        pending_candidates: list[tuple[int, int]] = []
+        for number, members in enumerate(self._pending_classes):
+            used = self._used_counts[number]
+            if used < len(members) and members[used].operation.invoked < return_line:
+                after = self._next_states(self._class_transitions[number], members[used].call, state)
+                move = -1 - number
+                pending_candidates += [(move, next_state) for next_state in after if next_state != state]
+        candidates = pending_candidates + candidates
+        previous_state = frame.previous_state
+        if previous_state != _NONE and not lifted:
+            candidates = [
+                candidate for candidate in candidates if not self._reaches_same_state_from(candidate, previous_state)
+            ]
         frame.candidates = candidates
 
     def _reaches_same_state_from(self, candidate: tuple[int, int], state: int) -> bool:
-        choice, after = candidate
-        if choice >= 0:
-            return after in self._next_states(self._tables[choice], self._completed[choice].call, state)
-        members = self._classes[-1 - choice]
-        return after in self._next_states(self._class_tables[-1 - choice], members[0].call, state)
+        move, after = candidate
+        if move >= 0:
+            return after in self._next_states(self._transitions[move], self._completed[move].call, state)
+        number = -1 - move
+        members = self._pending_classes[number]
+        return after in self._next_states(self._class_transitions[number], members[0].call, state)
 
     def run(self) -> Linearization:
         budget = self._budget
-        seen: dict[tuple[int, int, int], int | list[int]] = {}
-        remembered = 0
-        root = _SearchFrame((), -1, self._intern_state(self._machine.initial_state()), 0, 0, 0, None)
+        # The minimal sets of pending operations, by configuration. A single bitmap is stored without a list.
+        visited: dict[tuple[int, int, int], int | list[int]] = {}
+        cached_count = 0
+        initial_state = self._intern_state(self._machine.initial_state())
+        root = _SearchFrame(lifted=(), pending_class=_NONE, state=initial_state, base=0, window=0, pending=0, path=None)
         self._expand_frame(root)
         stack = [root]
         if not self._remaining:
             return self._success_result(root.path)
-        next_reading = budget.steps
+        next_budget_check = budget.steps
         while stack:
             frame = stack[-1]
             if not frame.candidates:
@@ -252,76 +293,83 @@ class _LinearizationSearch:
                 self._backtrack(frame)
                 continue
             budget.steps += 1
-            if budget.steps >= next_reading:
-                next_reading = budget.steps + _STEPS_BETWEEN_CLOCK_READINGS
+            if budget.steps >= next_budget_check:
+                next_budget_check = budget.steps + _STEPS_BETWEEN_CLOCK_READINGS
                 if (reason := budget.exhausted_reason()) is not None:
                     return self._unknown_result(reason)
-            new = self._child_frame(frame, *frame.candidates.pop())
-            self._expand_frame(new)
+            move, state = frame.candidates.pop()
+            child = self._child_frame(frame, move, state)
+            self._expand_frame(child)
             if not self._remaining:
-                return self._success_result(new.path)
-            key = (new.base, new.window, new.state)
-            known = seen.get(key)
+                return self._success_result(child.path)
+            key = (child.base, child.window, child.state)
+            known = visited.get(key)
+            pending = child.pending
+            # For bitmaps, `a & ~b == 0` means that a is a subset of b.
             if known is None:
-                seen[key] = new.pending
-                remembered += 1
-                if remembered > budget.limits.configurations_max:
+                visited[key] = pending
+                cached_count += 1
+                if cached_count > budget.limits.configurations_max:
                     return self._unknown_result(
                         f"exceeded the limit of {budget.limits.configurations_max} configurations"
                     )
             elif isinstance(known, int):
-                if known & ~new.pending == 0:
-                    self._backtrack(new)
+                is_subsumed = known & ~pending == 0
+                if is_subsumed:
+                    self._backtrack(child)
                     continue
-                seen[key] = new.pending if new.pending & ~known == 0 else [known, new.pending]
-                remembered += 1
+                subsumes_known = pending & ~known == 0
+                visited[key] = pending if subsumes_known else [known, pending]
+                cached_count += 1
             else:
-                if any(each & ~new.pending == 0 for each in known):
-                    self._backtrack(new)
+                is_subsumed = any(bitmap & ~pending == 0 for bitmap in known)
+                if is_subsumed:
+                    self._backtrack(child)
                     continue
-                seen[key] = [each for each in known if new.pending & ~each] + [new.pending]
-                remembered += 1
-            stack.append(new)
-        path, stuck = self._furthest
-        return Linearization("no", "", self._path_to_order(path), self._completed[stuck])
+                still_minimal = [bitmap for bitmap in known if pending & ~bitmap != 0]
+                visited[key] = [*still_minimal, pending]
+                cached_count += 1
+            stack.append(child)
+        return Linearization("no", "", self._path_to_order(self._furthest_path), self._completed[self._furthest_item])
 
-    def _child_frame(self, frame: _SearchFrame, choice: int, state: int) -> _SearchFrame:
-        if choice >= 0:
-            self._unlink_operation(choice)
-            window = frame.window | 1 << (choice - frame.base)
-            path: SearchPath = (frame.path, (choice,), state)
-            entered = _SearchFrame((choice,), -1, state, frame.base, window, frame.pending, path)
-            if self._completed[choice].to_be_seen:
-                entered.came_from = frame.state
-            return entered
-        number = -1 - choice
-        used = self._used[number]
-        self._used[number] = used + 1
-        pending = frame.pending | 1 << (self._offsets[number] + used)
-        path = (frame.path, (-1 - self._offsets[number] - used,), state)
-        entered = _SearchFrame((), number, state, frame.base, frame.window, pending, path)
-        entered.came_from = frame.state
-        return entered
+    def _child_frame(self, frame: _SearchFrame, move: int, state: int) -> _SearchFrame:
+        if move >= 0:
+            self._unlink_operation(move)
+            window = frame.window | 1 << (move - frame.base)
+            path: SearchPath = (frame.path, (move,), state)
+            child = _SearchFrame((move,), _NONE, state, frame.base, window, frame.pending, path)
+            if self._completed[move].to_be_seen:
+                child.previous_state = frame.state
+            return child
+        number = -1 - move
+        used = self._used_counts[number]
+        self._used_counts[number] = used + 1
+        bit = self._class_offsets[number] + used
+        pending = frame.pending | 1 << bit
+        path = (frame.path, (-1 - bit,), state)
+        child = _SearchFrame((), number, state, frame.base, frame.window, pending, path)
+        child.previous_state = frame.state
+        return child
 
     def _backtrack(self, frame: _SearchFrame) -> None:
         for index in reversed(frame.lifted):
             self._relink_operation(index)
-        if frame.used >= 0:
-            self._used[frame.used] -= 1
+        if frame.pending_class != _NONE:
+            self._used_counts[frame.pending_class] -= 1
 
     def _success_result(self, path: SearchPath) -> Linearization:
         return Linearization("yes", "", self._path_to_order(path), None)
 
     def _unknown_result(self, reason: str) -> Linearization:
-        return Linearization("unknown", reason, self._path_to_order(self._furthest[0]), None)
+        return Linearization("unknown", reason, self._path_to_order(self._furthest_path), None)
 
     def _path_to_order(self, path: SearchPath) -> tuple[tuple[SearchItem, State], ...]:
-        flat = [item for members in self._classes for item in members]
+        pending_items = [item for members in self._pending_classes for item in members]
         order: list[tuple[SearchItem, State]] = []
         while path is not None:
             path, indexes, state = path
             for index in reversed(indexes):
-                item = self._completed[index] if index >= 0 else flat[-1 - index]
+                item = self._completed[index] if index >= 0 else pending_items[-1 - index]
                 order.append((item, self._states[state]))
         order.reverse()
         return tuple(order)

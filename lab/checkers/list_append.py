@@ -62,7 +62,9 @@ class _ListAppendAnalysis:
                             operation, f"appends {element} to {key} a second time; elements must be unique"
                         )
         self.ok = [txn for txn in self.txns.values() if txn.operation.outcome == "ok"]
+        """The acknowledged transactions."""
         self.longest: dict[str, tuple[Element, ...]] = {}
+        """The longest read of each key, which defines the order of its elements."""
         self.longest_reader: dict[str, Txn] = {}
         self.anomalies: list[Anomaly] = []
 
@@ -84,15 +86,15 @@ def check_list_append(history: History, limits: CheckLimits) -> Verdict:
     for name, cycle in find_cycles(_build_dependency_graph(analysis)):
         analysis.anomalies.append(_build_cycle_anomaly(analysis, name, cycle))
     analysis.anomalies.sort(key=lambda anomaly: len(anomaly.operations))
-    good = f"strictly serializable: no cycle among {len(analysis.ok)} transactions"
-    return verdict_from_anomalies("list-append", analysis.anomalies, len(analysis.ok), good, limits)
+    success_summary = f"strictly serializable: no cycle among {len(analysis.ok)} transactions"
+    return verdict_from_anomalies("list-append", analysis.anomalies, len(analysis.ok), success_summary, limits)
 
 
 def _parse_txn(operation: Operation) -> Txn:
     if operation.f != "txn":
         raise ModelMismatch(operation, "list-append supports only txn")
-    answered = operation.outcome == "ok"
-    steps = operation.output if answered else operation.input
+    is_ok = operation.outcome == "ok"
+    steps = operation.output if is_ok else operation.input
     if not isinstance(steps, list) or not isinstance(operation.input, list) or len(steps) != len(operation.input):
         raise ModelMismatch(
             operation, "expected a list of operations of the same length in the invocation and the completion"
@@ -102,9 +104,10 @@ def _parse_txn(operation: Operation) -> Txn:
     txn = Txn(operation, "")
     state: dict[str, tuple[Element, ...]] = {}
     labels = []
-    for step, asked in zip(steps, operation.input, strict=True):
+    for step, requested_step in zip(steps, operation.input, strict=True):
         kind, key, value = _parse_micro_operation(operation, step)
-        if (kind, key) != _parse_micro_operation(operation, asked)[:2]:
+        requested_kind, requested_key, _ = _parse_micro_operation(operation, requested_step)
+        if (kind, key) != (requested_kind, requested_key):
             raise ModelMismatch(operation, "the completion's operations are not those of the invocation")
         if kind == "append":
             element = canonical_json(value)
@@ -112,7 +115,7 @@ def _parse_txn(operation: Operation) -> Txn:
             txn.appends.setdefault(key, []).append(element)
             if key in state:
                 state[key] = (*state[key], element)
-        elif answered:
+        elif is_ok:
             seen = _parse_elements(operation, value)
             labels.append(f"r {key} [{' '.join(seen)}]")
             _record_read(txn, state, key, seen)
@@ -125,7 +128,8 @@ def _parse_txn(operation: Operation) -> Txn:
 def _parse_micro_operation(operation: Operation, step: Json) -> tuple[str, str, Json]:
     if not isinstance(step, list) or len(step) != 3 or step[0] not in ("append", "r"):
         raise ModelMismatch(operation, 'expected ["append", key, element] or ["r", key, list]')
-    return str(step[0]), canonical_json(step[1]), step[2]
+    kind, key, value = step
+    return str(kind), canonical_json(key), value
 
 
 def _parse_elements(operation: Operation, value: Json) -> tuple[Element, ...]:
@@ -138,17 +142,17 @@ def _parse_elements(operation: Operation, value: Json) -> tuple[Element, ...]:
 
 def _record_read(txn: Txn, state: dict[str, tuple[Element, ...]], key: str, seen: tuple[Element, ...]) -> None:
     """Checks a read against the transaction's earlier operations, and records the part written by others."""
-    own = tuple(txn.appends.get(key, ()))
+    own_appends = tuple(txn.appends.get(key, ()))
     if key in state:
         if seen != state[key]:
             txn.contradiction = (
                 f"reads [{' '.join(seen)}] of {key}, but its earlier operations imply [{' '.join(state[key])}]"
             )
         return
-    if own and seen[-len(own) :] != own:
-        txn.contradiction = f"reads [{' '.join(seen)}] of {key} and misses its own append of {' '.join(own)}"
+    if own_appends and seen[-len(own_appends) :] != own_appends:
+        txn.contradiction = f"reads [{' '.join(seen)}] of {key} and misses its own append of {' '.join(own_appends)}"
     else:
-        txn.reads[key] = seen[: len(seen) - len(own)]
+        txn.reads[key] = seen[: len(seen) - len(own_appends)]
     state[key] = seen
 
 
@@ -175,8 +179,10 @@ def _check_reads(analysis: _ListAppendAnalysis) -> None:
 
 def _check_intermediate_read(analysis: _ListAppendAnalysis, txn: Txn, key: str, last: Element) -> None:
     writer = analysis.writers.get((key, last))
-    if writer is not None and writer is not txn and writer.appends[key][-1] != last:
-        final = writer.appends[key][-1]
+    if writer is None or writer is txn:
+        return
+    final = writer.appends[key][-1]
+    if final != last:
         text = f"{txn.name} reads {key} up to {last}, in the middle of {writer.name}, which then appended {final}"
         analysis.report_anomaly("G1b", text, txn, writer)
 
@@ -214,21 +220,22 @@ def _check_lost_updates(analysis: _ListAppendAnalysis) -> None:
 def _build_dependency_graph(analysis: _ListAppendAnalysis) -> DependencyGraph:
     graph = DependencyGraph()
     unseen: dict[str, list[tuple[Element, Txn]]] = defaultdict(list)
-    shown = {key: set(longest) for key, longest in analysis.longest.items()}
+    read_elements = {key: set(longest) for key, longest in analysis.longest.items()}
     committed = {txn.operation.number for txn in analysis.ok}
     for (key, element), writer in analysis.writers.items():
-        if element in shown.get(key, ()):
+        if element in read_elements.get(key, ()):
             committed.add(writer.operation.number)
     for (key, element), writer in analysis.writers.items():
-        if writer.operation.number in committed and element not in shown.get(key, ()):
+        if writer.operation.number in committed and element not in read_elements.get(key, ()):
             unseen[key].append((element, writer))
     for key, longest in analysis.longest.items():
         for before, after in pairwise(longest):
             _add_write_edge(graph, analysis, key, before, after)
-        for element, writer in unseen[key]:
-            if longest and (last := analysis.writers.get((key, longest[-1]))) is not None:
+        last_writer = analysis.writers.get((key, longest[-1])) if longest else None
+        if last_writer is not None:
+            for element, writer in unseen[key]:
                 why = f"{element} in {key}, which no read shows, comes after {longest[-1]}"
-                graph.add(last.operation.number, writer.operation.number, "ww", why)
+                graph.add(last_writer.operation.number, writer.operation.number, "ww", why)
     for txn in analysis.ok:
         for key, seen in txn.reads.items():
             _add_read_edges(graph, analysis, txn, key, seen, unseen[key])
@@ -257,7 +264,8 @@ def _add_read_edges(
 ) -> None:
     number = txn.operation.number
     longest = analysis.longest[key]
-    if seen and (writer := analysis.writers.get((key, seen[-1]))) is not None:
+    writer = analysis.writers.get((key, seen[-1])) if seen else None
+    if writer is not None:
         graph.add(writer.operation.number, number, "wr", f"it read {seen[-1]} in {key}")
     if longest[: len(seen)] != seen:
         return
@@ -282,21 +290,22 @@ def _add_process_order(graph: DependencyGraph, analysis: _ListAppendAnalysis) ->
 
 def _add_real_time_order(graph: DependencyGraph, analysis: _ListAppendAnalysis) -> None:
     """Adds the transitive reduction of real-time order, so that edges per node are bounded by the concurrency."""
-    used = [txn for txn in analysis.txns.values() if txn.operation.number not in analysis.failed]
-    events = [(txn.operation.invoked, False, txn) for txn in used]
-    events += [(txn.operation.completed, True, txn) for txn in used if txn.operation.completed != NEVER]
+    not_failed = [txn for txn in analysis.txns.values() if txn.operation.number not in analysis.failed]
+    events = [(txn.operation.invoked, False, txn) for txn in not_failed]
+    events += [(txn.operation.completed, True, txn) for txn in not_failed if txn.operation.completed != NEVER]
     events.sort(key=lambda event: event[0])
+    # The frontier holds the completed transactions that precede no other completed transaction.
     frontier: dict[int, Txn] = {}
-    before: dict[int, list[int]] = {}
+    frontier_at_invocation: dict[int, list[int]] = {}
     for _, completes, txn in events:
         number = txn.operation.number
         if not completes:
-            before[number] = list(frontier)
+            frontier_at_invocation[number] = list(frontier)
             for other in frontier.values():
                 why = f"it completed in line {other.operation.completed}, before line {txn.operation.invoked}"
                 graph.add(other.operation.number, number, "realtime", why)
         else:
-            for other_number in before[number]:
+            for other_number in frontier_at_invocation[number]:
                 frontier.pop(other_number, None)
             frontier[number] = txn
 

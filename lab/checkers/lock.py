@@ -46,29 +46,27 @@ def check_locks(history: History, limits: CheckLimits) -> Verdict:
     """Checks all locks in the history. Raises ModelMismatch."""
     grants: dict[str, list[FencingTokenEvent]] = defaultdict(list)
     uses: dict[str, list[FencingTokenEvent]] = defaultdict(list)
-    open_since: dict[str, int] = {}
+    first_indeterminate: dict[str, int] = {}
     for operation in history.operations:
         if operation.f != "acquire" and operation.f not in USES:
             raise ModelMismatch(operation, "a lock supports only acquire, renew, fenced-write and release")
         token = operation.output if operation.f == "acquire" else operation.input
         if operation.f == "acquire" and operation.outcome == "info":
-            open_since.setdefault(canonical_json(operation.key), operation.invoked)
+            first_indeterminate.setdefault(canonical_json(operation.key), operation.invoked)
         if operation.outcome != "ok":
             continue
         if type(token) is not int:
             raise ModelMismatch(operation, "a fencing token must be an integer")
-        (grants if operation.f == "acquire" else uses)[canonical_json(operation.key)].append(
-            FencingTokenEvent(operation, token)
-        )
+        events = grants if operation.f == "acquire" else uses
+        events[canonical_json(operation.key)].append(FencingTokenEvent(operation, token))
     anomalies: list[Anomaly] = []
     for lock in sorted(grants.keys() | uses.keys()):
         anomalies += _check_tokens_increase(lock, grants[lock])
-        anomalies += _check_token_uses(lock, grants[lock], uses[lock], open_since.get(lock, NEVER))
-    checked = sum(map(len, grants.values())) + sum(map(len, uses.values()))
-    good = (
-        f"{sum(map(len, grants.values()))} grants of {len(grants)} locks: tokens strictly increase, none is used late"
-    )
-    return verdict_from_anomalies("lock", anomalies, checked, good, limits)
+        anomalies += _check_token_uses(lock, grants[lock], uses[lock], first_indeterminate.get(lock, NEVER))
+    grant_count = sum(map(len, grants.values()))
+    use_count = sum(map(len, uses.values()))
+    summary = f"{grant_count} grants of {len(grants)} locks: tokens strictly increase, none is used late"
+    return verdict_from_anomalies("lock", anomalies, grant_count + use_count, summary, limits)
 
 
 def _check_tokens_increase(lock: str, grants: list[FencingTokenEvent]) -> list[Anomaly]:
@@ -88,47 +86,45 @@ def _check_tokens_increase(lock: str, grants: list[FencingTokenEvent]) -> list[A
 
 
 def _check_token_uses(
-    lock: str, grants: list[FencingTokenEvent], uses: list[FencingTokenEvent], open_since: int
+    lock: str, grants: list[FencingTokenEvent], uses: list[FencingTokenEvent], first_indeterminate: int
 ) -> list[Anomaly]:
     """Checks that a token is accepted only after its grant, and before its release or a later grant.
 
-    `open_since` is the line of the first indeterminate `acquire`, which may have granted any token.
+    `first_indeterminate` is the line of the first indeterminate `acquire`, which may have granted any token.
     """
     anomalies = []
-    given = {grant.token: grant for grant in reversed(grants)}
+    grant_by_token = {grant.token: grant for grant in reversed(grants)}
     released: dict[int, FencingTokenEvent] = {}
     by_completion = sorted(grants, key=lambda grant: grant.operation.completed)
     index = 0
     highest: FencingTokenEvent | None = None
     # Process uses in invocation order, comparing each with the operations that completed before it.
     for use in sorted(uses, key=lambda use: use.operation.invoked):
-        while index < len(by_completion) and by_completion[index].operation.completed < use.operation.invoked:
+        while index < len(by_completion) and by_completion[index].operation.precedes(use.operation):
             grant = by_completion[index]
-            highest = grant if highest is None or grant.token > highest.token else highest
+            if highest is None or grant.token > highest.token:
+                highest = grant
             index += 1
-        verb = f"{use.operation.f} with token {use.token} by {use.name} was accepted"
-        grant_of_use = given.get(use.token)
-        if grant_of_use is None and use.operation.completed > open_since:
-            pass
-        elif grant_of_use is None:
-            anomalies.append(
-                _build_token_anomaly("token-never-given", f"lock {lock}: {verb}, but that token was never given", use)
-            )
+        accepted = f"{use.operation.f} with token {use.token} by {use.name} was accepted"
+        grant_of_use = grant_by_token.get(use.token)
+        if grant_of_use is None:
+            may_have_been_granted = use.operation.completed > first_indeterminate
+            if not may_have_been_granted:
+                text = f"lock {lock}: {accepted}, but that token was never given"
+                anomalies.append(_build_token_anomaly("token-never-given", text, use))
         elif use.operation.precedes(grant_of_use.operation):
-            text = f"lock {lock}: {verb} before the token was requested by {grant_of_use.name}"
+            text = f"lock {lock}: {accepted} before the token was requested by {grant_of_use.name}"
             anomalies.append(_build_token_anomaly("token-never-given", text, use, grant_of_use))
         if highest is not None and highest.token > use.token:
-            text = f"lock {lock}: {verb} after {highest.name} had got token {highest.token}: two holders"
+            text = f"lock {lock}: {accepted} after {highest.name} had got token {highest.token}: two holders"
             others = [highest] if grant_of_use is None else [highest, grant_of_use]
             anomalies.append(_build_token_anomaly("two-holders", text, use, *others))
-        end = released.get(use.token)
-        if end is not None and end.operation.precedes(use.operation):
-            anomalies.append(
-                _build_token_anomaly(
-                    "used-after-release", f"lock {lock}: {verb} after its release by {end.name}", use, end
-                )
-            )
-        if use.operation.f == "release" and (end is None or use.operation.completed < end.operation.completed):
+        release = released.get(use.token)
+        if release is not None and release.operation.precedes(use.operation):
+            text = f"lock {lock}: {accepted} after its release by {release.name}"
+            anomalies.append(_build_token_anomaly("used-after-release", text, use, release))
+        completes_first = release is None or use.operation.completed < release.operation.completed
+        if use.operation.f == "release" and completes_first:
             released[use.token] = use
     return anomalies
 

@@ -77,21 +77,23 @@ def check_partition_logs(history: History, limits: CheckLimits) -> Verdict:
         _check_no_lost_messages(partition)
         anomalies += partition.anomalies
     answered = sum(operation.outcome == "ok" and operation.f != "assign" for operation in history.operations)
-    good = f"{answered} operations in {len(partitions)} partitions: nothing lost, duplicated, reordered or aborted"
-    return verdict_from_anomalies("log", anomalies, answered, good, limits)
+    success_summary = (
+        f"{answered} operations in {len(partitions)} partitions: nothing lost, duplicated, reordered or aborted"
+    )
+    return verdict_from_anomalies("log", anomalies, answered, success_summary, limits)
 
 
 def _group_by_partition(history: History) -> dict[str, PartitionHistory]:
     partitions: dict[str, PartitionHistory] = {}
-    reading: dict[str, set[str]] = {}
+    positioned: dict[str, set[str]] = {}
     """The partitions in which each process has a position."""
     for operation in history.operations:
         process = canonical_json(operation.process)
         if operation.f == "assign":
             if operation.key is None:
-                reading.pop(process, None)
+                positioned.pop(process, None)
             else:
-                reading.get(process, set()).discard(canonical_json(operation.key))
+                positioned.get(process, set()).discard(canonical_json(operation.key))
             continue
         for kind, key, value in _parse_steps(operation):
             partition = partitions.setdefault(key, PartitionHistory(key))
@@ -103,15 +105,16 @@ def _group_by_partition(history: History) -> dict[str, PartitionHistory]:
                     )
                 partition.sent[sent.message] = sent
             elif operation.outcome == "ok":
-                positions = reading.setdefault(process, set())
+                positions = positioned.setdefault(process, set())
                 drained = kind == "drain"
                 messages = _parse_messages(operation, value)
-                partition.polled.append(PollResult(operation, messages, key in positions and not drained, drained))
+                continues = key in positions and not drained
+                partition.polled.append(PollResult(operation, messages, continues, drained))
                 if messages and not drained:
                     positions.add(key)
             elif operation.outcome == "info":
                 # An indeterminate poll may have advanced the position, so the process may resume from any offset.
-                reading.get(process, set()).discard(key)
+                positioned.get(process, set()).discard(key)
     return partitions
 
 
@@ -122,29 +125,31 @@ def _parse_steps(operation: Operation) -> list[tuple[str, str, Json]]:
         return [(operation.f, canonical_json(operation.key), value)]
     if operation.f != "txn":
         raise ModelMismatch(operation, "a log supports only send, poll, drain, assign and txn")
-    asked = operation.input
-    told = operation.output if operation.outcome == "ok" else operation.input
-    if not isinstance(asked, list) or not isinstance(told, list) or len(asked) != len(told):
+    requested = operation.input
+    reported = operation.output if operation.outcome == "ok" else operation.input
+    if not isinstance(requested, list) or not isinstance(reported, list) or len(requested) != len(reported):
         raise ModelMismatch(operation, "the invocation and completion of a txn must be lists of equal length")
     steps: list[tuple[str, str, Json]] = []
-    for before, after in zip(asked, told, strict=True):
-        if not isinstance(before, list) or not isinstance(after, list) or len(before) != 3 or len(after) != 3:
+    for request, response in zip(requested, reported, strict=True):
+        if not isinstance(request, list) or not isinstance(response, list) or len(request) != 3 or len(response) != 3:
             raise ModelMismatch(operation, 'expected ["send", partition, message] or ["poll", partition, list]')
-        kind, key, value = before
-        if kind not in ("send", "poll") or after[:2] != before[:2]:
+        kind, key, value = request
+        response_kind, response_key, response_value = response
+        if kind not in ("send", "poll") or (response_kind, response_key) != (kind, key):
             raise ModelMismatch(operation, "a txn may only send and poll, and its completion must match its invocation")
-        answer = after[2] if operation.outcome == "ok" else None
-        steps.append((str(kind), canonical_json(key), [value, answer] if kind == "send" else answer))
+        output = response_value if operation.outcome == "ok" else None
+        step_value: Json = [value, output] if kind == "send" else output
+        steps.append((str(kind), canonical_json(key), step_value))
     return steps
 
 
 def _parse_send(operation: Operation, value: Json) -> SentMessage:
     assert isinstance(value, list)
-    asked, told = value
-    message = canonical_json(asked)
-    if operation.outcome != "ok" or told is None:
+    requested, reported = value
+    message = canonical_json(requested)
+    if operation.outcome != "ok" or reported is None:
         return SentMessage(operation, message, None)
-    offset, echoed = _parse_offset_and_message(operation, told)
+    offset, echoed = _parse_offset_and_message(operation, reported)
     if echoed != message:
         raise ModelMismatch(operation, f"sends {message}, but its completion reports {echoed}")
     return SentMessage(operation, message, offset)
@@ -166,18 +171,24 @@ def _parse_offset_and_message(operation: Operation, entry: Json) -> tuple[int, s
 
 def _check_offsets(partition: PartitionHistory) -> None:
     """Checks that all operations agree on one message per offset and one offset per message."""
-    at: dict[int, tuple[str, Operation]] = {}
-    where: dict[str, tuple[int, Operation]] = {}
-    told = [(sent.offset, sent.message, sent.operation) for sent in partition.sent.values() if sent.offset is not None]
-    told += [(offset, message, polled.operation) for polled in partition.polled for offset, message in polled.messages]
-    for offset, message, operation in told:
-        other, witness = at.setdefault(offset, (message, operation))
+    by_offset: dict[int, tuple[str, Operation]] = {}
+    by_message: dict[str, tuple[int, Operation]] = {}
+    observations = [
+        (sent.offset, sent.message, sent.operation) for sent in partition.sent.values() if sent.offset is not None
+    ]
+    observations += [
+        (offset, message, polled.operation) for polled in partition.polled for offset, message in polled.messages
+    ]
+    for offset, message, operation in observations:
+        other, witness = by_offset.setdefault(offset, (message, operation))
         if other != message:
             text = f"offset {offset} holds {message} ({operation.line_range}) and {other} ({witness.line_range})"
             partition.report_anomaly("inconsistent-offset", text, operation, witness)
-        place, witness = where.setdefault(message, (offset, operation))
-        if place != offset:
-            text = f"{message} is at offset {offset} ({operation.line_range}) and at {place} ({witness.line_range})"
+        other_offset, witness = by_message.setdefault(message, (offset, operation))
+        if other_offset != offset:
+            text = (
+                f"{message} is at offset {offset} ({operation.line_range}) and at {other_offset} ({witness.line_range})"
+            )
             partition.report_anomaly("duplicated", text, operation, witness)
 
 
@@ -203,14 +214,17 @@ def _check_reads_were_sent(partition: PartitionHistory) -> None:
 
 def _check_order_of_polls(partition: PartitionHistory) -> None:
     """Checks that offsets increase within a response, and across responses while a process keeps its position."""
-    last: dict[str, tuple[int, Operation]] = {}
+    positions: dict[str, tuple[int, Operation]] = {}  # The highest offset and the last poll of each process.
     seen: dict[str, set[tuple[int, str]]] = defaultdict(set)
     for polled in partition.polled:
         operation = polled.operation
         process = canonical_json(operation.process)
+        position = -1
+        previous_poll = operation
         if not polled.continues:
             seen[process].clear()
-        position, before = last.get(process, (-1, operation)) if polled.continues else (-1, operation)
+        elif process in positions:
+            position, previous_poll = positions[process]
         for offset, message in polled.messages:
             if offset <= position:
                 name = "redelivered" if (offset, message) in seen[process] else "reordered"
@@ -219,71 +233,80 @@ def _check_order_of_polls(partition: PartitionHistory) -> None:
                     f"process {operation.process} read {message} at {offset} {verb}after {position} "
                     f"({operation.line_range})"
                 )
-                partition.report_anomaly(name, text, operation, before)
+                partition.report_anomaly(name, text, operation, previous_poll)
             seen[process].add((offset, message))
             position = max(position, offset)
-            before = operation
+            previous_poll = operation
         if polled.messages and not polled.drained:
-            last[process] = (position, operation)
+            positions[process] = (position, operation)
 
 
 def _check_order_of_sends(partition: PartitionHistory) -> None:
     """Checks that a message acknowledged before another was sent has the lower offset."""
-    sent = [each for each in _messages_with_offsets(partition) if each.operation.outcome != "fail"]
-    for each, highest in pair_with_highest_preceding(sent, lambda each: each.offset or 0):
-        if (each.offset or 0) < (highest.offset or 0) and each.operation is not highest.operation:
+    messages = [sent for sent in _messages_with_offsets(partition) if sent.operation.outcome != "fail"]
+    for sent, highest in pair_with_highest_preceding(messages, _known_offset):
+        if _known_offset(sent) < _known_offset(highest) and sent.operation is not highest.operation:
             text = (
-                f"{each.message} is at offset {each.offset}, before {highest.message} at {highest.offset}, whose "
-                f"{_send_text(highest)} was acknowledged before {each.message} was sent ({each.operation.line_range})"
+                f"{sent.message} is at offset {sent.offset}, before {highest.message} at {highest.offset}, whose "
+                f"{_send_text(highest)} was acknowledged before {sent.message} was sent ({sent.operation.line_range})"
             )
-            partition.report_anomaly("reordered", text, each.operation, highest.operation)
+            partition.report_anomaly("reordered", text, sent.operation, highest.operation)
+
+
+def _known_offset(sent: SentMessage) -> int:
+    assert sent.offset is not None
+    return sent.offset
 
 
 def _messages_with_offsets(partition: PartitionHistory) -> list[SentMessage]:
     """Returns the messages whose offset is known from their acknowledgement or from a read."""
-    read = {message: offset for polled in partition.polled for offset, message in polled.messages}
-    placed = (
-        SentMessage(each.operation, each.message, each.offset if each.offset is not None else read.get(each.message))
-        for each in partition.sent.values()
-    )
-    return [each for each in placed if each.offset is not None]
+    read_offsets = {message: offset for polled in partition.polled for offset, message in polled.messages}
+    messages = []
+    for sent in partition.sent.values():
+        if sent.offset is not None:
+            messages.append(sent)
+        elif sent.message in read_offsets:
+            messages.append(SentMessage(sent.operation, sent.message, read_offsets[sent.message]))
+    return messages
 
 
 def _check_no_lost_messages(partition: PartitionHistory) -> None:
     """Checks that each acknowledged message appears in every poll past its offset and every later full read."""
     read = {message for polled in partition.polled for _, message in polled.messages}
-    acknowledged = [each for each in partition.sent.values() if each.operation.outcome == "ok"]
-    by_offset = sorted((each.offset, each.message) for each in acknowledged if each.offset is not None)
+    acknowledged = [sent for sent in partition.sent.values() if sent.operation.outcome == "ok"]
+    by_offset = sorted((sent.offset, sent.message) for sent in acknowledged if sent.offset is not None)
     offsets = [offset for offset, _ in by_offset]
-    told: set[str] = set()
-    last: dict[str, int] = {}
+    reported: set[str] = set()
+    positions: dict[str, int] = {}
     for polled in partition.polled:
         operation = polled.operation
         process = canonical_json(operation.process)
         seen = {message for _, message in polled.messages}
         if polled.drained:
-            for each in acknowledged:
-                if each.operation.precedes(operation) and each.message not in seen and each.message not in told:
-                    told.add(each.message)
+            for sent in acknowledged:
+                if sent.operation.precedes(operation) and sent.message not in seen and sent.message not in reported:
+                    reported.add(sent.message)
                     text = (
-                        f"the acknowledged {each.message} ({_send_text(each)}) is missing from a drain "
+                        f"the acknowledged {sent.message} ({_send_text(sent)}) is missing from a drain "
                         f"({operation.line_range})"
                     )
-                    partition.report_anomaly("lost", text, operation, each.operation)
+                    partition.report_anomaly("lost", text, operation, sent.operation)
         if not polled.messages:
             continue
-        top = max(offset for offset, _ in polled.messages)
-        start = last.get(process, -1) if polled.continues else min(offset for offset, _ in polled.messages) - 1
-        for place in range(bisect_right(offsets, start), bisect_right(offsets, top)):
-            offset, message = by_offset[place]
-            if message not in seen and message not in told:
-                told.add(message)
+        polled_offsets = [offset for offset, _ in polled.messages]
+        highest_offset = max(polled_offsets)
+        # The poll covers the offsets after `position`, up to and including `highest_offset`.
+        position = positions.get(process, -1) if polled.continues else min(polled_offsets) - 1
+        for index in range(bisect_right(offsets, position), bisect_right(offsets, highest_offset)):
+            offset, message = by_offset[index]
+            if message not in seen and message not in reported:
+                reported.add(message)
                 name = "skipped" if message in read else "lost"
-                stretch = f"from offset {start + 1} to {top} ({operation.line_range})"
+                stretch = f"from offset {position + 1} to {highest_offset} ({operation.line_range})"
                 text = f"process {operation.process} read {stretch} without {message} at {offset}"
                 partition.report_anomaly(name, text, operation, partition.sent[message].operation)
         if not polled.drained:
-            last[process] = top
+            positions[process] = highest_offset
 
 
 def _send_text(sent: SentMessage) -> str:
@@ -291,5 +314,7 @@ def _send_text(sent: SentMessage) -> str:
 
 
 def _operation_label(operation: Operation) -> str:
-    value = operation.output if operation.outcome == "ok" and operation.output is not None else operation.input
-    return f"{operation.f} {'' if operation.key is None else operation.key} {canonical_json(value)}"
+    has_output = operation.outcome == "ok" and operation.output is not None
+    value = operation.output if has_output else operation.input
+    key = "" if operation.key is None else operation.key
+    return f"{operation.f} {key} {canonical_json(value)}"

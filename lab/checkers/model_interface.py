@@ -118,37 +118,41 @@ def indexes_of_unobserved_calls(items: Sequence[SearchItem], machine: Model) -> 
     """
     observers: dict[StateValue, list[SearchItem]] = defaultdict(list)
     writers: dict[int, list[SearchItem]] = defaultdict(list)
-    newest: dict[StateValue, int] = {}
+    newest_write_line: dict[StateValue, int] = {}
     for item in items:
-        for token in set(machine.observed_values(item.call)):
-            observers[token].append(item)
+        for value in set(machine.observed_values(item.call)):
+            observers[value].append(item)
         written = machine.written_value(item.call)
         if written is not None and written != ANY_VALUE:
-            newest[written] = max(newest.get(written, 0), item.operation.invoked)
+            newest_write_line[written] = max(newest_write_line.get(written, 0), item.operation.invoked)
             if not item.pending:
-                writers[written[0]].append(item)
-    barriers = {cell: _CompletedWrites(members) for cell, members in writers.items()}
+                key, _ = written
+                writers[key].append(item)
+    writes_by_key = {key: _CompletedWrites(members) for key, members in writers.items()}
     indexes = []
     for index, item in enumerate(items):
         written = machine.written_value(item.call)
         if written == ANY_VALUE:
             continue
         if written is not None:
-            others = [other for token in (written, ANY_VALUE) for other in observers[token] if other is not item]
-            if others and newest[written] == item.operation.invoked and not item.pending:
+            others = [other for other in observers[written] + observers[ANY_VALUE] if other is not item]
+            invoked = item.operation.invoked
+            is_newest_write = newest_write_line[written] == invoked and not item.pending
+            if others and is_newest_write:
                 continue
-            began = item.operation.invoked
-            over = NEVER if item.pending else item.operation.completed
-            barrier = barriers[written[0]].first_completion_after(over) if written[0] in barriers else NEVER
-            if any(_may_follow_write(other, began, barrier) for other in others):
+            completed = NEVER if item.pending else item.operation.completed
+            key, _ = written
+            overwritten = writes_by_key[key].first_completion_after(completed) if key in writes_by_key else NEVER
+            if any(_may_follow_write(other, invoked, overwritten) for other in others):
                 continue
         indexes.append(index)
     return indexes
 
 
-def _may_follow_write(item: SearchItem, began: int, barrier: int) -> bool:
-    """Returns whether `item` can run between a write's start (line `began`) and its overwrite (`barrier`)."""
-    return item.operation.invoked < barrier and (item.pending or item.operation.completed > began)
+def _may_follow_write(item: SearchItem, invoked: int, overwritten: int) -> bool:
+    """Returns whether `item` can run between the lines on which a write was invoked and was overwritten."""
+    completes_after_write = item.pending or item.operation.completed > invoked
+    return item.operation.invoked < overwritten and completes_after_write
 
 
 class _CompletedWrites:
@@ -156,25 +160,27 @@ class _CompletedWrites:
 
     def __init__(self, writers: list[SearchItem]) -> None:
         ordered = sorted(writers, key=lambda item: item.operation.invoked)
-        self._began = [item.operation.invoked for item in ordered]
-        self._over = [item.operation.completed for item in ordered]
-        for index in range(len(ordered) - 2, -1, -1):
-            self._over[index] = min(self._over[index], self._over[index + 1])
+        self._invocations = [item.operation.invoked for item in ordered]
+        earliest = [item.operation.completed for item in ordered]
+        for index in reversed(range(len(ordered) - 1)):
+            earliest[index] = min(earliest[index], earliest[index + 1])
+        self._earliest_completions = earliest
+        """For each write, the earliest completion line among it and all writes that were invoked later."""
 
     def first_completion_after(self, line: int) -> int:
         """Returns the first line on which a write that began after history line `line` completed, or NEVER."""
-        index = bisect_right(self._began, line)
-        return self._over[index] if index < len(self._over) else NEVER
+        index = bisect_right(self._invocations, line)
+        return self._earliest_completions[index] if index < len(self._earliest_completions) else NEVER
 
 
 def drop_unneeded_pending_ops(problem: SubHistory) -> SubHistory:
     """Returns the sub-history without the pending operations that no linearization needs."""
     items = list(problem.items)
     while True:
-        useless = {index for index in indexes_of_unobserved_calls(items, problem.machine) if items[index].pending}
-        if not useless:
+        unneeded = {index for index in indexes_of_unobserved_calls(items, problem.machine) if items[index].pending}
+        if not unneeded:
             return SubHistory(problem.name, tuple(items), problem.machine)
-        items = [item for index, item in enumerate(items) if index not in useless]
+        items = [item for index, item in enumerate(items) if index not in unneeded]
 
 
 def simplify_subhistory(problem: SubHistory) -> SubHistory:
@@ -186,32 +192,36 @@ def simplify_subhistory(problem: SubHistory) -> SubHistory:
     """
     problem = drop_unneeded_pending_ops(problem)
     machine = problem.machine
-    writers: Counter[StateValue] = Counter()
-    seen_by: dict[StateValue, int] = {}
+    writer_counts: Counter[StateValue] = Counter()
+    observed_by_line: dict[StateValue, int] = {}
     named: set[StateValue] = set()
     for item in problem.items:
-        writers.update(set(machine.possible_writes(item.call)))
+        writer_counts.update(set(machine.possible_writes(item.call)))
         named.update(machine.observed_values(item.call))
         if not item.pending:
-            for token in machine.required_values(item.call):
-                seen_by[token] = min(seen_by.get(token, NEVER), item.operation.completed)
-    items = [_simplify_item(item, machine, writers, seen_by, named) for item in problem.items]
+            for value in machine.required_values(item.call):
+                observed_by_line[value] = min(observed_by_line.get(value, NEVER), item.operation.completed)
+    items = [_simplify_item(item, machine, writer_counts, observed_by_line, named) for item in problem.items]
     return SubHistory(problem.name, tuple(items), machine)
 
 
 def _simplify_item(
     item: SearchItem,
     machine: Model,
-    writers: Counter[StateValue],
-    seen_by: dict[StateValue, int],
+    writer_counts: Counter[StateValue],
+    observed_by_line: dict[StateValue, int],
     named: set[StateValue],
 ) -> SearchItem:
-    own = set(machine.required_values(item.call))
-    seen = [token for token in machine.possible_writes(item.call) if writers[token] == 1 and token in seen_by]
+    required = set(machine.required_values(item.call))
+    observed_unique_writes = [
+        value for value in machine.possible_writes(item.call) if writer_counts[value] == 1 and value in observed_by_line
+    ]
     if not item.pending:
-        return replace(item, to_be_seen=True) if any(token not in own for token in seen) else item
-    for token in seen:
-        taken = machine.as_confirmed_write(item.call, token)
-        if taken is not None and seen_by[token] > item.operation.invoked:
-            return SearchItem(item.operation, taken, pending=False, deadline=seen_by[token], to_be_seen=True)
+        is_observed_by_others = any(value not in required for value in observed_unique_writes)
+        return replace(item, to_be_seen=True) if is_observed_by_others else item
+    for value in observed_unique_writes:
+        confirmed = machine.as_confirmed_write(item.call, value)
+        deadline = observed_by_line[value]
+        if confirmed is not None and deadline > item.operation.invoked:
+            return SearchItem(item.operation, confirmed, pending=False, deadline=deadline, to_be_seen=True)
     return SearchItem(item.operation, machine.anonymize_unobserved(item.call, named), pending=True)

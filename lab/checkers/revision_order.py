@@ -17,6 +17,9 @@ from lab.checkers.model_interface import SearchItem, State, SubHistory
 
 STATES_MAX = 16
 """Maximum states tracked simultaneously. An indeterminate transaction may have taken either branch."""
+_WRITE_RANK = 0
+_READ_RANK = 1
+"""The order within a revision: the write precedes the reads that saw it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,13 +32,13 @@ class _IndeterminateWrite:
 
 def observed_revisions(history: History) -> dict[int, int]:
     """Returns the observed revisions of indeterminate operations, by operation number. Raises ModelMismatch."""
-    made: set[int] = set()
-    lost: list[_IndeterminateWrite] = []
-    seen: dict[int, set[tuple[str, str]]] = defaultdict(set)
+    acknowledged_revisions: set[int] = set()
+    indeterminate: list[_IndeterminateWrite] = []
+    observed_changes: dict[int, set[tuple[str, str]]] = defaultdict(set)
     for operation in history.operations:
         if operation.f == "watch":
             for revision, key, value in _watch_events(operation.output):
-                seen[revision].add((key, value))
+                observed_changes[revision].add((key, value))
             continue
         call, keys = parse_call_with_keys(operation)
         if call is None:
@@ -43,27 +46,32 @@ def observed_revisions(history: History) -> dict[int, int]:
         if operation.outcome == "info":
             steps = (step for branch in (call.then, call.otherwise) for step in branch if step.kind != "get")
             changes = frozenset((keys[step.key], step.value) for step in steps)
-            lost.append(_IndeterminateWrite(operation, changes))
+            indeterminate.append(_IndeterminateWrite(operation, changes))
             continue
         if call.revision is not None and call.modifies_store:
-            made.add(call.revision)
+            acknowledged_revisions.add(call.revision)
         for step in call.taken_branch:
-            if step.kind == "get" and step.seen is not None and step.seen.mod and step.seen.value is not None:
-                seen[step.seen.mod].add((keys[step.key], step.seen.value))
-    return _attribute_revisions(lost, {revision: seen[revision] for revision in sorted(seen.keys() - made)})
+            result = step.seen
+            if result is not None and result.mod and result.value is not None:
+                observed_changes[result.mod].add((keys[step.key], result.value))
+    unexplained = sorted(observed_changes.keys() - acknowledged_revisions)
+    return _attribute_revisions(indeterminate, {revision: observed_changes[revision] for revision in unexplained})
 
 
-def _attribute_revisions(lost: list[_IndeterminateWrite], seen: Mapping[int, set[tuple[str, str]]]) -> dict[int, int]:
+def _attribute_revisions(
+    indeterminate: list[_IndeterminateWrite], observed_changes: Mapping[int, set[tuple[str, str]]]
+) -> dict[int, int]:
     """Returns the revision of each indeterminate write, by operation number. If several writes could have created a
     revision, the first one is chosen.
     """
-    makers: dict[tuple[str, str], list[_IndeterminateWrite]] = defaultdict(list)
-    for each in lost:
-        for change in each.changes:
-            makers[change].append(each)
+    writes_by_change: dict[tuple[str, str], list[_IndeterminateWrite]] = defaultdict(list)
+    for write in indeterminate:
+        for change in write.changes:
+            writes_by_change[change].append(write)
     revisions: dict[int, int] = {}
-    for revision, changes in seen.items():
-        for candidate in makers[min(changes)]:
+    for revision, changes in observed_changes.items():
+        # A candidate must have made all of the changes, so any one of them serves for the lookup.
+        for candidate in writes_by_change[min(changes)]:
             if candidate.operation.number not in revisions and changes <= candidate.changes:
                 revisions[candidate.operation.number] = revision
                 break
@@ -85,7 +93,7 @@ def _watch_events(output: Json) -> Iterable[tuple[int, str, str]]:
 
 def is_linearizable_by_revision(problem: SubHistory, seen: Mapping[int, int]) -> bool:
     """Returns True if revision order linearizes the KvModel sub-history. False is inconclusive."""
-    placed: list[tuple[int, int, int, SearchItem]] = []
+    placed: list[tuple[tuple[int, int, int], SearchItem]] = []  # The sort key is (revision, rank, invocation line).
     for item in problem.items:
         call = item.call[0]
         assert isinstance(call, KvCall)
@@ -93,19 +101,20 @@ def is_linearizable_by_revision(problem: SubHistory, seen: Mapping[int, int]) ->
             revision = seen.get(item.operation.number)
             if revision is not None:
                 known = replace(item, call=(replace(call, revision=revision),))
-                placed.append((revision, 0, item.operation.invoked, known))
+                placed.append(((revision, _WRITE_RANK, item.operation.invoked), known))
         elif call.revision is None:
             return False
         else:
-            placed.append((call.revision, 0 if call.modifies_store else 1, item.operation.invoked, item))
-    placed.sort(key=lambda each: each[:3])
+            rank = _WRITE_RANK if call.modifies_store else _READ_RANK
+            placed.append(((call.revision, rank, item.operation.invoked), item))
+    placed.sort(key=lambda entry: entry[0])
     states: list[State] = [problem.machine.initial_state()]
-    newest = 0
-    for *_, item in placed:
-        over = NEVER if item.pending else item.operation.completed
-        if over < newest:
+    latest_invocation = 0
+    for _, item in placed:
+        completed = NEVER if item.pending else item.operation.completed
+        if completed < latest_invocation:  # The order contradicts real time.
             return False
-        newest = max(newest, item.operation.invoked)
+        latest_invocation = max(latest_invocation, item.operation.invoked)
         after = [following for state in states for following in problem.machine.step(state, item.call)]
         states = list(dict.fromkeys(after))
         if not states or len(states) > STATES_MAX:

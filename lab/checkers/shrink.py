@@ -23,6 +23,8 @@ from lab.checkers.verdict import Anomaly, LinearizationPoint
 
 STEPS_MAX = 200_000
 """Maximum search steps to check one reduced history. One that needs more is treated as linearizable."""
+_SHOWN_STEPS_MAX = 6
+_SHOWN_UNEXPLAINED_MAX = 4
 
 
 def shrink_subhistory(problem: SubHistory, budget: SearchBudget) -> tuple[SubHistory, Linearization]:
@@ -58,16 +60,16 @@ def _shortest_failing_prefix(problem: SubHistory, fails: Callable[[SubHistory], 
     """Returns the shortest failing prefix and its last operation to return. Binary search works because every extension
     of a failing prefix also fails.
     """
-    answered = sorted((item for item in problem.items if not item.pending), key=lambda item: item.completion_line)
+    completed = sorted((item for item in problem.items if not item.pending), key=lambda item: item.completion_line)
     low = 0
-    high = len(answered) - 1
+    high = len(completed) - 1
     while low < high:
         middle = (low + high) // 2
-        if fails(history_until_completion(problem, answered[middle])):
+        if fails(history_until_completion(problem, completed[middle])):
             high = middle
         else:
             low = middle + 1
-    return history_until_completion(problem, answered[high]), answered[high].operation
+    return history_until_completion(problem, completed[high]), completed[high].operation
 
 
 def _remove_irrelevant_calls(problem: SubHistory, stuck: Operation, fails: Callable[[SubHistory], bool]) -> SubHistory:
@@ -75,15 +77,12 @@ def _remove_irrelevant_calls(problem: SubHistory, stuck: Operation, fails: Calla
     chunk = len(problem.items)
     while chunk:
         removed = False
-        indexes = [
-            p
-            for p in indexes_of_unobserved_calls(problem.items, problem.machine)
-            if problem.items[p].operation is not stuck
-        ]
+        unobserved = indexes_of_unobserved_calls(problem.items, problem.machine)
+        indexes = [index for index in unobserved if problem.items[index].operation is not stuck]
         # Go from newest to oldest: removing a late call makes the earlier writes that it observed removable.
         for end in range(len(indexes), 0, -chunk):
-            out = set(indexes[max(0, end - chunk) : end])
-            items = tuple(item for index, item in enumerate(problem.items) if index not in out)
+            dropped = set(indexes[max(0, end - chunk) : end])
+            items = tuple(item for index, item in enumerate(problem.items) if index not in dropped)
             smaller = drop_unneeded_pending_ops(SubHistory(problem.name, items, problem.machine))
             if fails(smaller):
                 problem = smaller
@@ -97,21 +96,23 @@ def _linearize_without_culprit(problem: SubHistory, stuck: Operation, budget: Se
     """Linearizes all operations except `stuck`. This succeeds because `problem` is the shortest failing prefix."""
     [culprit] = [item for item in problem.items if item.operation is stuck]
     without = tuple(item for item in problem.items if item is not culprit)
-    found = linearize(
+    result = linearize(
         SubHistory(problem.name, without, problem.machine), SearchBudget(budget.limits, budget.monotonic_s)
     )
-    return Linearization("no", "", found.order, culprit)
+    return Linearization("no", "", result.order, culprit)
 
 
 def build_linearizability_anomaly(problem: SubHistory, found: Linearization) -> Anomaly:
     """Converts a non-linearizable sub-history to an anomaly with a description and a partial order."""
     assert found.stuck is not None
     machine = problem.machine
-    state: State = found.order[-1][1] if found.order else machine.initial_state()
+    state: State = machine.initial_state()
+    if found.order:
+        _, state = found.order[-1]
     placed = {item.operation.number for item, _ in found.order}
     line = found.stuck.operation.completed
-    left = [item for item in problem.items if item.operation.number not in placed and not item.pending]
-    blocked = [item for item in left if item.operation.invoked < line]
+    unplaced = [item for item in problem.items if item.operation.number not in placed and not item.pending]
+    blocked = [item for item in unplaced if item.operation.invoked < line]
     labels = {item.operation.number: machine.describe(item.call) for item in problem.items}
     order = tuple(
         LinearizationPoint(item.operation.number, machine.describe_state(after)) for item, after in found.order
@@ -136,7 +137,7 @@ def _describe_failure(
         f"{_describe_item(found.stuck, labels)}; the operations that returned before it are linearizable."
     ]
     if found.order:
-        last = "; ".join(labels[item.operation.number] for item, _ in found.order[-6:])
+        last = "; ".join(labels[item.operation.number] for item, _ in found.order[-_SHOWN_STEPS_MAX:])
         sentences.append(
             f"The longest order that works has {len(found.order)} of them, ends with {last}, and leaves {state}."
         )
@@ -144,8 +145,9 @@ def _describe_failure(
         sentences.append(f"Not even the first of them is possible: the object holds {state}.")
     others = [item for item in blocked if item is not found.stuck]
     if others:
-        names = ", ".join(_describe_item(item, labels) for item in others[:4])
-        sentences.append(f"Also unexplained: {names}{' and more' if len(others) > 4 else ''}.")
+        names = ", ".join(_describe_item(item, labels) for item in others[:_SHOWN_UNEXPLAINED_MAX])
+        suffix = " and more" if len(others) > _SHOWN_UNEXPLAINED_MAX else ""
+        sentences.append(f"Also unexplained: {names}{suffix}.")
     return " ".join(sentences)
 
 

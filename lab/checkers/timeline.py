@@ -17,12 +17,13 @@ OPERATIONS_MAX = 200
 """The maximum number of operations that a timeline shows. The newest are kept."""
 STATES_MAX = 40
 """Maximum linearization points for which states are labelled. Beyond that they appear only in tooltips."""
-_UNIT = 64.0
-_ROW = 40.0
-_BAR = 22.0
-_LEFT = 110.0
-_TOP = 46.0
-_CHARACTER = 6.6
+# Sizes in pixels.
+_EVENT_WIDTH = 64.0
+_ROW_HEIGHT = 40.0
+_BAR_HEIGHT = 22.0
+_LEFT_MARGIN = 110.0
+_TOP_MARGIN = 46.0
+_CHARACTER_WIDTH = 6.6
 _STYLE = """
 svg{font:12px ui-monospace,Menlo,Consolas,monospace;background:#fff}
 .op{fill:#cfe2f3;stroke:#6f9bc4}.open{fill:#f3efdc;stroke:#b9a96a;stroke-dasharray:4 3}
@@ -71,53 +72,69 @@ class TimelineLayout:
 def compute_layout(anomaly: Anomaly) -> TimelineLayout:
     """Computes the position of each of an anomaly's operations in its timeline diagram. O(n log n)."""
     shown = anomaly.operations[-OPERATIONS_MAX:]
-    lines = sorted({line for each in shown for line in (each.invoked, each.completed) if line != NEVER})
+    lines = sorted({line for operation in shown for line in (operation.invoked, operation.completed) if line != NEVER})
     width = float(len(lines) + 1)
-    places = {each.number: index for index, each in enumerate(shown)}
-    ordered = [shown[places[point.operation]] for point in anomaly.order if point.operation in places]
-    step = 0.8 / (len(ordered) + 1)
-    points: dict[int, tuple[int, float]] = {}
-    at = 0.0
-    for number, operation in enumerate(ordered, 1):
-        at = max(at, float(bisect_left(lines, operation.invoked))) + step
-        points[operation.number] = (number, at)
+    points = _place_linearization_points(anomaly, shown, lines)
+    # A process needs several lanes if its operations overlap. Each list has the right end of each lane so far.
     lanes: dict[str, list[float]] = {}
-    """The right end of each row so far, by process."""
     placed: list[tuple[Operation, str, int, float, float]] = []
     for operation in shown:
         left = float(bisect_left(lines, operation.invoked))
         right = width if operation.completed == NEVER else float(bisect_left(lines, operation.completed))
-        ends = lanes.setdefault(canonical_json(operation.process), [])
-        lane = next((index for index, end in enumerate(ends) if end < left), len(ends))
-        ends[lane : lane + 1] = [right]
-        placed.append((operation, canonical_json(operation.process), lane, left, right))
-    first: dict[str, int] = {}
+        process = canonical_json(operation.process)
+        lane = _occupy_lane(lanes.setdefault(process, []), left, right)
+        placed.append((operation, process, lane, left, right))
+    first_row: dict[str, int] = {}
     rows: list[str] = []
     for process in sorted(lanes, key=lambda name: (len(name), name)):
-        first[process] = len(rows)
-        rows += [f"process {process}", *[""] * (len(lanes[process]) - 1)]
-    bars = tuple(
-        OperationBar(
-            operation,
-            first[process] + lane,
-            left,
-            right,
-            anomaly.labels.get(operation.number, operation.f),
-            operation.number in anomaly.culprits,
-            *points.get(operation.number, (0, left)),
-        )
-        for operation, process, lane, left, right in placed
-    )
-    return TimelineLayout(bars, tuple(rows), width, len(anomaly.operations) - len(shown))
+        first_row[process] = len(rows)
+        rows.append(f"process {process}")
+        rows += [""] * (len(lanes[process]) - 1)
+    bars = []
+    for operation, process, lane, left, right in placed:
+        row = first_row[process] + lane
+        label = anomaly.labels.get(operation.number, operation.f)
+        is_culprit = operation.number in anomaly.culprits
+        number, point = points.get(operation.number, (0, left))
+        bars.append(OperationBar(operation, row, left, right, label, is_culprit, number, point))
+    return TimelineLayout(tuple(bars), tuple(rows), width, len(anomaly.operations) - len(shown))
+
+
+def _place_linearization_points(
+    anomaly: Anomaly, shown: Sequence[Operation], lines: Sequence[int]
+) -> dict[int, tuple[int, float]]:
+    """Returns the 1-based number and the position of each linearization point, by operation number."""
+    by_number = {operation.number: operation for operation in shown}
+    ordered = [by_number[point.operation] for point in anomaly.order if point.operation in by_number]
+    step = 0.8 / (len(ordered) + 1)  # All points together fit between two events.
+    points: dict[int, tuple[int, float]] = {}
+    position = 0.0
+    for number, operation in enumerate(ordered, 1):
+        left = float(bisect_left(lines, operation.invoked))
+        position = max(position, left) + step
+        points[operation.number] = (number, position)
+    return points
+
+
+def _occupy_lane(lane_ends: list[float], left: float, right: float) -> int:
+    """Places a bar in the first lane that ends before `left`, or in a new lane. Returns the lane's index."""
+    for lane, end in enumerate(lane_ends):
+        if end < left:
+            lane_ends[lane] = right
+            return lane
+    lane_ends.append(right)
+    return len(lane_ends) - 1
 
 
 def render_svg(anomaly: Anomaly) -> str:
     """Returns the timeline of an anomaly's operations as a complete SVG document."""
     layout = compute_layout(anomaly)
-    widest = max((len(bar.label) * _CHARACTER / max(bar.right - bar.left, 1) for bar in layout.bars), default=0.0)
-    unit = min(max(_UNIT, widest), 3 * _UNIT)
-    width = _LEFT + layout.width * unit + 20
-    height = _TOP + len(layout.rows) * _ROW + 20
+    # The pixels per event grow, up to a limit, until every label fits in its bar.
+    needed_units = (len(bar.label) * _CHARACTER_WIDTH / max(bar.right - bar.left, 1) for bar in layout.bars)
+    widest = max(needed_units, default=0.0)
+    unit = min(max(_EVENT_WIDTH, widest), 3 * _EVENT_WIDTH)
+    width = _LEFT_MARGIN + layout.width * unit + 20
+    height = _TOP_MARGIN + len(layout.rows) * _ROW_HEIGHT + 20
     head = f'<svg xmlns="http://www.w3.org/2000/svg" width="{width:.0f}" height="{height:.0f}" role="img">'
     parts = [head, f"<title>{escape(anomaly.name)}</title><style>{_STYLE}</style>"]
     parts.append(
@@ -125,8 +142,8 @@ def render_svg(anomaly: Anomaly) -> str:
         '<path d="M0 0L8 4L0 8z" fill="#8a3ffc"/></marker></defs>'
     )
     for index, name in enumerate(layout.rows):
-        y = _TOP + (index + 0.5) * _ROW
-        parts.append(f'<line class="row" x1="{_LEFT}" x2="{width:.1f}" y1="{y:.1f}" y2="{y:.1f}"/>')
+        y = _TOP_MARGIN + (index + 0.5) * _ROW_HEIGHT
+        parts.append(f'<line class="row" x1="{_LEFT_MARGIN}" x2="{width:.1f}" y1="{y:.1f}" y2="{y:.1f}"/>')
         parts.append(f'<text class="name" x="8" y="{y + 4:.1f}">{escape(name)}</text>')
     parts += [_draw_bar(bar, unit) for bar in layout.bars]
     parts += _draw_linearization(anomaly, layout, unit)
@@ -134,27 +151,29 @@ def render_svg(anomaly: Anomaly) -> str:
     return "".join([*parts, "</svg>"])
 
 
-def _x_coordinate(at: float, unit: float) -> float:
-    return _LEFT + at * unit
+def _x_coordinate(position: float, unit: float) -> float:
+    return _LEFT_MARGIN + position * unit
 
 
 def _draw_bar(bar: OperationBar, unit: float) -> str:
     x = _x_coordinate(bar.left, unit)
     width = max((bar.right - bar.left) * unit, 4.0)
-    y = _TOP + bar.row * _ROW + (_ROW - _BAR) / 2
+    y = _TOP_MARGIN + bar.row * _ROW_HEIGHT + (_ROW_HEIGHT - _BAR_HEIGHT) / 2
     if bar.culprit:
         kind = "culprit"
     elif bar.operation.completed == NEVER:
         kind = "open"
     else:
         kind = "op"
-    characters_max = int(width / _CHARACTER)
-    text = bar.label if len(bar.label) <= characters_max else bar.label[: max(characters_max - 1, 0)] + "…"
+    characters_max = int(width / _CHARACTER_WIDTH)
+    text = bar.label
+    if len(text) > characters_max:
+        text = text[: max(characters_max - 1, 0)] + "…"
     took_ms = (bar.operation.completed_ns - bar.operation.invoked_ns) / 1e6
     tip = f"{bar.label} · process {bar.operation.process} · {bar.operation.line_range} · {took_ms:.3f} ms"
     return (
         f'<g><title>{escape(tip)}</title><rect class="{kind}" x="{x:.1f}" y="{y:.1f}" width="{width:.1f}" '
-        f'height="{_BAR}" rx="4"/><text x="{x + 4:.1f}" y="{y + 15:.1f}">{escape(text)}</text></g>'
+        f'height="{_BAR_HEIGHT}" rx="4"/><text x="{x + 4:.1f}" y="{y + 15:.1f}">{escape(text)}</text></g>'
     )
 
 
@@ -164,19 +183,22 @@ def _draw_linearization(anomaly: Anomaly, layout: TimelineLayout, unit: float) -
     steps = sorted((bar for bar in layout.bars if bar.number), key=lambda bar: bar.number)
     if not steps:
         return []
-    places = [(_x_coordinate(bar.point, unit), _TOP + (bar.row + 0.5) * _ROW + _BAR / 2) for bar in steps]
-    parts = [f'<polyline class="way" points="{" ".join(f"{x:.1f},{y:.1f}" for x, y in places)}"/>']
-    free = 0.0
-    for bar, (x, y) in zip(steps, places, strict=True):
+    centers = [
+        (_x_coordinate(bar.point, unit), _TOP_MARGIN + (bar.row + 0.5) * _ROW_HEIGHT + _BAR_HEIGHT / 2) for bar in steps
+    ]
+    vertices = " ".join(f"{x:.1f},{y:.1f}" for x, y in centers)
+    parts = [f'<polyline class="way" points="{vertices}"/>']
+    labels_end_x = 0.0
+    for bar, (x, y) in zip(steps, centers, strict=True):
         state = states[bar.operation.number]
         tip = f"{bar.number}: {bar.label}, then {state}"
         parts.append(f'<g><title>{escape(tip)}</title><circle class="dot" cx="{x:.1f}" cy="{y:.1f}" r="7"/>')
         parts.append(f'<text class="number" x="{x:.1f}" y="{y + 3.5:.1f}">{bar.number}</text></g>')
-        half = len(state) * _CHARACTER / 2
-        if len(steps) <= STATES_MAX and x - half > free:
+        half_width = len(state) * _CHARACTER_WIDTH / 2
+        if len(steps) <= STATES_MAX and x - half_width > labels_end_x:
             parts.append(f'<text class="state" x="{x:.1f}" y="22">{escape(state)}</text>')
             parts.append(f'<line class="row" x1="{x:.1f}" x2="{x:.1f}" y1="26" y2="{y - 7:.1f}"/>')
-            free = x + half + 6
+            labels_end_x = x + half_width + 6
     return parts
 
 
@@ -187,20 +209,24 @@ def _draw_dependency_arrows(anomaly: Anomaly, layout: TimelineLayout, unit: floa
     for edge in anomaly.edges:
         if edge.source not in bars or edge.target not in bars:
             continue
-        (x1, y1), (x2, y2) = (_operation_bar_center(bars[number], unit) for number in (edge.source, edge.target))
+        x1, y1 = _operation_bar_center(bars[edge.source], unit)
+        x2, y2 = _operation_bar_center(bars[edge.target], unit)
+        middle_x = (x1 + x2) / 2
+        middle_y = (y1 + y2) / 2
+        # The control point of the quadratic curve lies beside the middle, at a right angle to the straight line.
         bend = 0.18
-        mx = (x1 + x2) / 2 - (y2 - y1) * bend
-        my = (y1 + y2) / 2 + (x2 - x1) * bend
-        parts.append(
-            f'<path class="edge" marker-end="url(#tip)" d="M{x1:.1f} {y1:.1f}Q{mx:.1f} {my:.1f} {x2:.1f} {y2:.1f}"/>'
-            f'<text class="why" x="{(mx + (x1 + x2) / 2) / 2:.1f}" y="{(my + (y1 + y2) / 2) / 2 - 4:.1f}">'
-            f"{escape(edge.label)}</text>"
-        )
+        control_x = middle_x - (y2 - y1) * bend
+        control_y = middle_y + (x2 - x1) * bend
+        label_x = (control_x + middle_x) / 2
+        label_y = (control_y + middle_y) / 2 - 4
+        curve = f"M{x1:.1f} {y1:.1f}Q{control_x:.1f} {control_y:.1f} {x2:.1f} {y2:.1f}"
+        parts.append(f'<path class="edge" marker-end="url(#tip)" d="{curve}"/>')
+        parts.append(f'<text class="why" x="{label_x:.1f}" y="{label_y:.1f}">{escape(edge.label)}</text>')
     return parts
 
 
 def _operation_bar_center(bar: OperationBar, unit: float) -> tuple[float, float]:
-    return _x_coordinate((bar.left + bar.right) / 2, unit), _TOP + (bar.row + 0.5) * _ROW
+    return _x_coordinate((bar.left + bar.right) / 2, unit), _TOP_MARGIN + (bar.row + 0.5) * _ROW_HEIGHT
 
 
 def render_html(verdicts: Sequence[Verdict], name: str) -> str:
@@ -241,7 +267,7 @@ def render_text(anomaly: Anomaly, columns: int = 40) -> Sequence[str]:
     layout = compute_layout(anomaly)
     scale = max(columns - 1, 1) / layout.width
     names = [f"process {bar.operation.process}" for bar in layout.bars]
-    wide = max(map(len, names), default=0)
+    name_width = max(map(len, names), default=0)
     drawn = []
     for bar, name in zip(layout.bars, names, strict=True):
         left = round(bar.left * scale)
@@ -256,7 +282,7 @@ def render_text(anomaly: Anomaly, columns: int = 40) -> Sequence[str]:
             mark = "!!"
         else:
             mark = "?"
-        drawn.append(f"{name:<{wide}}  {''.join(field)}  {mark:<4} {bar.label}  ({bar.operation.line_range})")
+        drawn.append(f"{name:<{name_width}}  {''.join(field)}  {mark:<4} {bar.label}  ({bar.operation.line_range})")
     if layout.left_out:
         drawn.insert(0, f"({layout.left_out} older operations are left out)")
     return drawn

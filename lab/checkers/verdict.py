@@ -63,9 +63,9 @@ class Anomaly:
     """The model's description of each operation, by operation number."""
 
     def as_json(self) -> dict[str, Json]:
-        operations: list[Json] = [_operation_as_json(each, self.labels) for each in self.operations]
+        operations: list[Json] = [_operation_as_json(operation, self.labels) for operation in self.operations]
         order: list[Json] = [{"operation": point.operation, "state": point.state} for point in self.order]
-        edges: list[Json] = [{"source": e.source, "target": e.target, "label": e.label} for e in self.edges]
+        edges: list[Json] = [{"source": edge.source, "target": edge.target, "label": edge.label} for edge in self.edges]
         culprits: list[Json] = [*sorted(self.culprits)]
         return {
             "name": self.name,
@@ -116,16 +116,17 @@ def pair_with_highest_preceding(
     found: Sequence[HasOperationT], number: Callable[[HasOperationT], int]
 ) -> Iterator[tuple[HasOperationT, HasOperationT]]:
     """Pairs each item with the highest-numbered item that completed before it began, if any. O(n log n)."""
-    events = [(each.operation.invoked, 0, index) for index, each in enumerate(found)]
-    events += [(each.operation.completed, 1, index) for index, each in enumerate(found)]
+    # An event is (line, whether it is a completion, index of the item).
+    events = [(item.operation.invoked, False, index) for index, item in enumerate(found)]
+    events += [(item.operation.completed, True, index) for index, item in enumerate(found)]
     highest: HasOperationT | None = None
-    for _, completes, index in sorted(events):
-        each = found[index]
-        if not completes:
-            if highest is not None:
-                yield each, highest
-        elif highest is None or number(each) > number(highest):
-            highest = each
+    for _, is_completion, index in sorted(events):
+        item = found[index]
+        if is_completion:
+            if highest is None or number(item) > number(highest):
+                highest = item
+        elif highest is not None:
+            yield item, highest
 
 
 def build_anomaly(

@@ -46,10 +46,12 @@ class Watch:
     key: str | None
     prefix: str | None
     start: int | None
+    """The first revision that the watch must deliver. None or 0 means that it is unknown."""
     events: tuple[WatchEvent, ...]
     until: int
     """The revision up to which the watch delivered all events, or -1 if unknown."""
     compacted: int
+    """The revision up to which the history was compacted when the watch was cancelled, or -1."""
 
     def covers_key(self, key: str) -> bool:
         """Returns whether the watch covers a key, given as canonical JSON."""
@@ -87,10 +89,10 @@ def check_watches(history: History, limits: CheckLimits) -> Verdict:
         anomalies += _check_no_redelivery(sessions)
     anomalies += _check_watches_agree(watches)
     anomalies += _check_applied_once(watches, changes)
-    told = sum(len(watch.events) for watch in watches)
+    event_count = sum(len(watch.events) for watch in watches)
     checked = len([watch for watch in watches if watch.events or watch.until >= 0])
-    good = f"{told} events of {len(watches)} watches: in order, each once, none missing"
-    return verdict_from_anomalies("watch", anomalies, checked, good, limits)
+    success_summary = f"{event_count} events of {len(watches)} watches: in order, each once, none missing"
+    return verdict_from_anomalies("watch", anomalies, checked, success_summary, limits)
 
 
 def _collect_changes(operations: list[Operation]) -> _HistoryWrites:
@@ -101,9 +103,11 @@ def _collect_changes(operations: list[Operation]) -> _HistoryWrites:
             if operation.outcome == "fail":
                 _record_failed_changes(changes, operation, keys)
             continue
-        for change, sure in _changes_of_call(call, keys):
-            if call.revision is not None and sure:
-                changes.by_revision.setdefault(call.revision, {})[change[0]] = (change[1], operation)
+        for change, is_definite in _changes_of_call(call, keys):
+            if call.revision is not None and is_definite:
+                key, value = change
+                writes = changes.by_revision.setdefault(call.revision, {})
+                writes[key] = (value, operation)
             else:
                 changes.open[change].append(operation)
     changes.revisions = sorted(changes.by_revision)
@@ -121,22 +125,23 @@ def _record_failed_changes(changes: _HistoryWrites, operation: Operation, keys: 
 
 def _changes_of_call(call: KvCall, keys: list[str]) -> list[tuple[Change, bool]]:
     """Returns a call's last change to each key, and whether it definitely happened. A delete may find no key."""
-    made: list[tuple[Change, bool]] = []
+    changes: list[tuple[Change, bool]] = []
     for steps in call.branches:
-        last: dict[int, KvStep] = {step.key: step for step in steps if step.kind != "get" and step.deleted != 0}
-        for index, step in last.items():
-            sure = step.kind == "put" or bool(step.deleted)
-            made.append(((keys[index], step.value), sure and call.succeeded is not None))
-    return made
+        last_writes: dict[int, KvStep] = {step.key: step for step in steps if step.kind != "get" and step.deleted != 0}
+        for index, step in last_writes.items():
+            has_effect = step.kind == "put" or bool(step.deleted)
+            is_definite = has_effect and call.succeeded is not None
+            changes.append(((keys[index], step.value), is_definite))
+    return changes
 
 
 def _parse_watch(operation: Operation) -> Watch:
     request = as_json_object(operation, operation.input)
     response = as_json_object(operation, operation.output) if operation.outcome != "fail" else {}
     events = _parse_events(operation, response.get("events"))
-    until, compacted, since = (
-        get_integer_field(operation, response, name) for name in ("revision", "compacted", "since")
-    )
+    progress = get_integer_field(operation, response, "revision")
+    compacted = get_integer_field(operation, response, "compacted")
+    since = get_integer_field(operation, response, "since")
     start = get_integer_field(operation, request, "from")
     if not start and since is not None:
         start = since + 1
@@ -144,16 +149,16 @@ def _parse_watch(operation: Operation) -> Watch:
     prefix = request.get("prefix")
     if prefix is not None and not isinstance(prefix, str):
         raise ModelMismatch(operation, "a prefix must be a string")
-    last = max((event.revision for event in events), default=-1)
+    last_revision = max((event.revision for event in events), default=-1)
     return Watch(
         operation,
-        canonical_json([operation.process, request.get("id", operation.number)]),
-        None if key is None else canonical_json(key),
-        None if prefix is None else canonical_json(prefix)[:-1],
-        start,
-        events,
-        max(last, -1 if until is None else until),
-        -1 if compacted is None else compacted,
+        identity=canonical_json([operation.process, request.get("id", operation.number)]),
+        key=None if key is None else canonical_json(key),
+        prefix=None if prefix is None else canonical_json(prefix).removesuffix('"'),
+        start=start,
+        events=events,
+        until=max(last_revision, -1 if progress is None else progress),
+        compacted=-1 if compacted is None else compacted,
     )
 
 
@@ -163,14 +168,14 @@ def _parse_events(operation: Operation, value: Json) -> tuple[WatchEvent, ...]:
     if not isinstance(value, list) or len(value) > EVENTS_MAX:
         raise ModelMismatch(operation, f"events must be a list of at most {EVENTS_MAX} items")
     events = []
-    for each in value:
-        fields = as_json_object(operation, each)
+    for entry in value:
+        fields = as_json_object(operation, entry)
         revision = get_integer_field(operation, fields, "revision")
         key = fields.get("key")
         if fields.get("type") not in ("put", "delete") or revision is None or not isinstance(key, str | int):
             raise ModelMismatch(operation, 'an event must be {"type": "put" or "delete", "key", "value", "revision"}')
-        told = fields.get("value") if fields["type"] == "put" else None
-        events.append(WatchEvent(canonical_json(key), canonical_json(told), revision))
+        new_value = fields.get("value") if fields["type"] == "put" else None
+        events.append(WatchEvent(canonical_json(key), canonical_json(new_value), revision))
     return tuple(events)
 
 
@@ -204,16 +209,16 @@ def _check_events_match_writes(watch: Watch, changes: _HistoryWrites) -> list[An
     for event in watch.events:
         where = f"{_format_value(event.value)} for {event.key} at revision {event.revision}"
         change = (event.key, event.value)
-        known = changes.by_revision.get(event.revision)
-        if known is not None:
-            value, writer = known.get(event.key, (None, next(iter(known.values()))[1]))
+        writes = changes.by_revision.get(event.revision)
+        if writes is not None:
+            # A revision has one writer, which may have written only other keys.
+            _, revision_writer = next(iter(writes.values()))
+            value, writer = writes.get(event.key, (None, revision_writer))
             if value != event.value:
-                made = f"the {writer.f} of {writer.line_range} made that revision" + (
-                    "" if value is None else f" with {_format_value(value)}"
-                )
-                anomalies.append(
-                    _build_watch_anomaly("wrong-event", f"{watch.name} sent {where}, but {made}", watch, writer)
-                )
+                text = f"{watch.name} sent {where}, but the {writer.f} of {writer.line_range} made that revision"
+                if value is not None:
+                    text += f" with {_format_value(value)}"
+                anomalies.append(_build_watch_anomaly("wrong-event", text, watch, writer))
             elif watch.operation.precedes(writer):
                 text = f"{watch.name} sent {where} and ended before the {writer.f} of {writer.line_range} began"
                 anomalies.append(_build_watch_anomaly("event-before-change", text, watch, writer))
@@ -240,25 +245,28 @@ def _group_resumed_watches(watches: list[Watch]) -> list[list[Watch]]:
 def _check_no_missed_events(sessions: list[Watch], changes: _HistoryWrites) -> list[Anomaly]:
     """Checks that a watch delivered every known change between its start and its confirmed progress."""
     anomalies = []
-    told = {(event.revision, event.key) for watch in sessions for event in watch.events}
+    delivered = {(event.revision, event.key) for watch in sessions for event in watch.events}
     reached = 0
     reported: set[tuple[int, str]] = set()
     for watch in sessions:
         # A resumed watch must also cover any gap after its predecessor, because the client did not skip it.
         start = watch.start or 0
-        begin = min(start, reached + 1) if reached and start else start
-        for index in range(bisect_left(changes.revisions, begin), len(changes.revisions)):
+        first_required = start
+        if start and reached:
+            first_required = min(start, reached + 1)
+        for index in range(bisect_left(changes.revisions, first_required), len(changes.revisions)):
             revision = changes.revisions[index]
             if revision > watch.until:
                 break
             if revision <= watch.compacted:
                 continue
+            # Without a start revision, only changes after the watch was established are required. The history does
+            # not record that moment, but changes after the first event certainly qualify.
+            follows_first_event = watch.events and revision > watch.events[0].revision
+            if not start and not follows_first_event:
+                continue
             for key, (value, writer) in changes.by_revision[revision].items():
-                if not watch.covers_key(key) or (revision, key) in told or (revision, key) in reported:
-                    continue
-                # Without a start revision, only changes after the watch was established are required. The history does
-                # not record that moment, but changes after the first event certainly qualify.
-                if not start and not (watch.events and revision > watch.events[0].revision):
+                if not watch.covers_key(key) or (revision, key) in delivered or (revision, key) in reported:
                     continue
                 reported.add((revision, key))
                 change = f"{_format_value(value)} for {key} at revision {revision} ({writer.f} of {writer.line_range})"
@@ -271,16 +279,16 @@ def _check_no_missed_events(sessions: list[Watch], changes: _HistoryWrites) -> l
 
 def _check_no_redelivery(sessions: list[Watch]) -> list[Anomaly]:
     anomalies = []
-    told: dict[tuple[int, str], Watch] = {}
+    first_delivery: dict[tuple[int, str], Watch] = {}
     for watch in sessions:
         for event in watch.events:
-            before = told.get((event.revision, event.key))
+            before = first_delivery.get((event.revision, event.key))
             if before is not None and (watch.start or 0) > event.revision:
                 where = f"{event.key} at revision {event.revision}"
                 text = f"{watch.name}, resumed from {watch.start}, sent {where} again"
                 anomalies.append(_build_watch_anomaly("duplicated", text, watch, before.operation))
         for event in watch.events:
-            told.setdefault((event.revision, event.key), watch)
+            first_delivery.setdefault((event.revision, event.key), watch)
     return anomalies
 
 
@@ -302,20 +310,23 @@ def _check_watches_agree(watches: list[Watch]) -> list[Anomaly]:
 def _check_applied_once(watches: list[Watch], changes: _HistoryWrites) -> list[Anomaly]:
     """Checks that a write requested once appears at only one revision: a retried command must not be applied twice."""
     anomalies = []
-    told: dict[Change, dict[int, Watch]] = defaultdict(dict)
+    revisions_by_change: dict[Change, dict[int, Watch]] = defaultdict(dict)
     for watch in watches:
         for event in watch.events:
             if event.value != _ABSENT:
-                told[event.key, event.value].setdefault(event.revision, watch)
-    for change, revisions in told.items():
-        asked = changes.open.get(change, [])
+                revisions_by_change[event.key, event.value].setdefault(event.revision, watch)
+    for change, revisions in revisions_by_change.items():
+        requests = changes.open.get(change, [])
         # A write with a known revision is reported as `wrong-event` or `phantom` at any other revision.
-        if asked and len(revisions) > len(asked) and not revisions.keys() & changes.by_revision.keys():
+        has_known_revision = not revisions.keys().isdisjoint(changes.by_revision.keys())
+        if requests and len(revisions) > len(requests) and not has_known_revision:
             key, value = change
             where = " and ".join(map(str, sorted(revisions)))
             watch = revisions[max(revisions)]
-            text = f"{watch.name} sent {value} for {key} at revisions {where}, requested only in {asked[0].line_range}"
-            anomalies.append(_build_watch_anomaly("applied-twice", text, watch, asked[0]))
+            text = (
+                f"{watch.name} sent {value} for {key} at revisions {where}, requested only in {requests[0].line_range}"
+            )
+            anomalies.append(_build_watch_anomaly("applied-twice", text, watch, requests[0]))
     return anomalies
 
 
@@ -324,8 +335,10 @@ def _format_value(value: str) -> str:
 
 
 def _build_watch_anomaly(name: str, text: str, watch: Watch, *others: Operation) -> Anomaly:
-    def label(each: Operation) -> str:
-        return f"watch from {watch.start or 'now'}" if each is watch.operation else f"{each.f} {_format_key(each.key)}"
+    def label(operation: Operation) -> str:
+        if operation is watch.operation:
+            return f"watch from {watch.start or 'now'}"
+        return f"{operation.f} {_format_key(operation.key)}"
 
     return build_anomaly(label, name, text, watch.operation, *others)
 
