@@ -46,11 +46,11 @@ class SimCluster:
     ) -> None:
         """Creates a cluster. `services` maps each service to its process count; `clients` names client-only hosts."""
         self.world = world
-        self.nodes = {
-            name: Node.for_dedicated_host(name, service)
-            for service, count in services.items()
-            for name in (f"{service}-{number}" for number in range(1, count + 1))
-        }
+        self.nodes: dict[str, Node] = {}
+        for service, count in services.items():
+            for number in range(1, count + 1):
+                name = f"{service}-{number}"
+                self.nodes[name] = Node.for_dedicated_host(name, service)
         self.members = [world.host(name) for name in self.nodes]
         self.clients = [world.host(name) for name in clients]
         self.services: dict[str, Any] = {}
@@ -140,7 +140,8 @@ class SimCluster:
                 self.broken.append(f"{member.name}: {invariant_failures.exceptions[0]!r}")
                 self._record_exit(member, f"by {self.broken[-1]}")
             except* OSError as failures:
-                if failures.split(_is_disk_full)[1] is not None:
+                _, other_failures = failures.split(_is_disk_full)
+                if other_failures is not None:
                     raise
                 self._record_exit(member, "by a full disk")
 

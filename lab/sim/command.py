@@ -24,17 +24,17 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     """Declares the command-line arguments without importing the simulator, so that `--help` is fast."""
     actions = command.add_subparsers(dest="action", metavar="run|replay|determinism|safeguards", required=True)
 
-    def add_action(name: str, text: str, *, lacking: bool = True) -> argparse.ArgumentParser:
+    def add_action(name: str, text: str, *, can_disable_safeguard: bool = True) -> argparse.ArgumentParser:
         parser: argparse.ArgumentParser = actions.add_parser(
             name,
             help=text,
             description=text[0].upper() + text[1:] + ".",
-            epilog="Scenarios: " + "; ".join(f"{key}: {what}" for key, what in SCENARIOS.items()) + ".",
+            epilog="Scenarios: " + "; ".join(f"{key}: {description}" for key, description in SCENARIOS.items()) + ".",
         )
         parser.add_argument(
             "--scenario", choices=SCENARIOS, default="kv", help="scenario to run (default: %(default)s)"
         )
-        if lacking:
+        if can_disable_safeguard:
             parser.add_argument("--without", metavar="SAFEGUARD", default="", help="disable this safeguard")
         parser.add_argument("--data-dir", metavar="DIR", help="ignored; the simulator stores nothing")
         return parser
@@ -65,18 +65,22 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     replay.add_argument("--out", metavar="FILE", help="write to FILE; a .svg file gets a Lamport diagram")
     replay.add_argument("--steps", action="store_true", help="print one line per event-loop step, to diff two runs")
 
-    twice = add_action("determinism", "run each seed in two processes, and compare the results", lacking=False)
-    twice.add_argument("--seeds", metavar="A..B", type=_parse_seed_range, default=range(1, 51), help="default: 1..50")
+    determinism_parser = add_action(
+        "determinism", "run each seed in two processes, and compare the results", can_disable_safeguard=False
+    )
+    determinism_parser.add_argument(
+        "--seeds", metavar="A..B", type=_parse_seed_range, default=range(1, 51), help="default: 1..50"
+    )
 
-    proofs = actions.add_parser(
+    safeguards_parser = actions.add_parser(
         "safeguards",
         help="disable each safeguard in turn, and search for a seed that fails without it",
         description="Disable each safeguard in turn, and search for a seed that fails without it.",
     )
-    proofs.add_argument(
+    safeguards_parser.add_argument(
         "--seeds", metavar="A..B", type=_parse_seed_range, default=range(1, 201), help="default: 1..200"
     )
-    proofs.add_argument("--without", metavar="SAFEGUARD", default="", help="test only this safeguard")
+    safeguards_parser.add_argument("--without", metavar="SAFEGUARD", default="", help="test only this safeguard")
 
 
 def _parse_seed(text: str) -> int:
@@ -124,16 +128,15 @@ def run(
     from runtime.terminal import print_error
 
     try:
-        known = (
-            load_scenario(scenario).safeguards
-            if action != "safeguards"
-            else [proof.safeguard for proof in load_mutation_tests()]
-        )
+        if action == "safeguards":
+            known = [mutation.safeguard for mutation in load_mutation_tests()]
+        else:
+            known = list(load_scenario(scenario).safeguards)
     except ValueError as error:
         print_error(str(error))
         return EXIT_USAGE
     if without and without not in known:
-        where = scenario if action != "safeguards" else "the simulator"
+        where = "the simulator" if action == "safeguards" else scenario
         print_error(f"{where} has no safeguard {without}; there are {', '.join(dict.fromkeys(known))}")
         return EXIT_USAGE
     if action == "replay":
@@ -144,20 +147,21 @@ def run(
 
         return check_determinism(scenario, seeds or SEEDS)
     if action == "safeguards":
-        from lab.sim.safeguards import run_mutation_tests as prove
+        from lab.sim.safeguards import run_mutation_tests
 
-        selected = [proof for proof in load_mutation_tests() if without in ("", proof.safeguard)]
+        selected = [mutation for mutation in load_mutation_tests() if not without or mutation.safeguard == without]
         runnable = _runnable_mutation_tests(selected)
-        return prove(runnable, seeds or SEEDS) if runnable else EXIT_USAGE
+        return run_mutation_tests(runnable, seeds or SEEDS) if runnable else EXIT_USAGE
     from lab.sim.runner import run_seeds
 
-    chosen = range(seed, seed + 1) if seed is not None else seeds
-    if chosen is None:
-        chosen = SEEDS if minutes is None else range(1, SEED_MAX)
+    if seed is not None:
+        seeds = range(seed, seed + 1)
+    elif seeds is None:
+        seeds = SEEDS if minutes is None else range(1, SEED_MAX)
     try:
         return run_seeds(
             scenario,
-            chosen,
+            seeds,
             without=without,
             minutes=minutes,
             as_json=json,
@@ -191,7 +195,8 @@ def _replay(scenario: str, without: str, seed: int, only: list[str], out: str | 
     from lab.sim.single_run import run_seed
     from runtime.terminal import print_error
 
-    if steps and (only or (out or "").endswith(SVG_SUFFIX)):
+    is_svg = out is not None and out.endswith(SVG_SUFFIX)
+    if steps and (only or is_svg):
         print_error("--steps cannot be combined with --host or .svg output")
         return EXIT_USAGE
     result = run_seed(scenario, seed, without=without, record=True)

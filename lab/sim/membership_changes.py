@@ -37,15 +37,18 @@ _original_add_member = AddMember.apply
 def _add_as_voter(reconciler: MemberReconciler, replica: Replica[Any]) -> MemberChange | None:
     """Adds a new member as a voter instead of a learner: a deliberate bug for mutation testing."""
     change = _original_next_change(reconciler, replica)
-    is_new = change is not None and change.kind is ChangeKind.ADD_LEARNER
-    return MemberChange(ChangeKind.ADD_VOTER, change.member) if change is not None and is_new else change
+    if change is not None and change.kind is ChangeKind.ADD_LEARNER:
+        return MemberChange(ChangeKind.ADD_VOTER, change.member)
+    return change
 
 
 def _promote_learner_early(reconciler: MemberReconciler, replica: Replica[Any]) -> MemberChange | None:
     """Injects a bug for a mutation test: promotes a learner to voter before it has caught up."""
     change = _original_next_change(reconciler, replica)
-    learners = sorted(replica.configuration.learners)
-    return MemberChange(ChangeKind.ADD_VOTER, learners[0]) if change is None and learners else change
+    learners = replica.configuration.learners
+    if change is None and learners:
+        return MemberChange(ChangeKind.ADD_VOTER, min(learners))
+    return change
 
 
 async def _recently_responsive_members(
@@ -96,30 +99,37 @@ async def replace_members_under_faults(
     await wait_for_all()
     for name in newcomers:
         old = random.choice([member for member in cluster.members if member.name not in newcomers])
-        async with random.choice((Kill, Pause, Isolate, IsolateLeader))().on(cluster):
-            await asyncio.sleep(random.uniform(0, OVERLAP_S_MAX))
-        cluster.add_member(name, await add(name))
+        await _hold_random_fault(cluster)
+        member_id = await add(name)
+        cluster.add_member(name, member_id)
         if random.random() < DISK_LOSS_PROBABILITY:
             await asyncio.sleep(random.uniform(0, OVERLAP_S_MAX))
             newcomer = cluster.world.host(name)
             newcomer.kill()
             newcomer.wipe()
             cluster.boot(newcomer)
-        async with random.choice((Kill, Pause, Isolate, IsolateLeader))().on(cluster):
-            await asyncio.sleep(random.uniform(0, OVERLAP_S_MAX))
+        await _hold_random_fault(cluster)
         await wait_for_all()
         await remove(old.name)
         cluster.remove_member(old.name)
     await wait_for_all()
-    lost, dead = random.sample(cluster.members, 2)
-    lost.kill()
-    lost.wipe()
-    cluster.boot(lost)
+    wiped, dead = random.sample(cluster.members, 2)
+    wiped.kill()
+    wiped.wipe()
+    cluster.boot(wiped)
     with suppress(TimeoutError):
         async with asyncio.timeout(RECOVERY_S_MAX):
             await wait_for_all()
     dead.kill()
     await require_cluster_available(wait_for_quorum, "has lost its disk reaches no peer, and")
+
+
+async def _hold_random_fault(cluster: SimCluster) -> None:
+    """Kills, pauses or isolates one member for a random time."""
+    random = cluster.world.random
+    create_fault = random.choice((Kill, Pause, Isolate, IsolateLeader))
+    async with create_fault().on(cluster):
+        await asyncio.sleep(random.uniform(0, OVERLAP_S_MAX))
 
 
 async def require_cluster_available(wait_for_quorum: Callable[[], Awaitable[object]], absence: str) -> None:
@@ -172,7 +182,8 @@ class MembershipOperator:
     async def add(self, name: str) -> str:
         """Adds a member to the cluster, and returns its ID in hexadecimal."""
         address = Node.for_dedicated_host(name, self._service).address("peer")
-        return f"{await self._retry_change(lambda members: members.add(name, address)):x}"
+        member_id = await self._retry_change(lambda members: members.add(name, address))
+        return f"{member_id:x}"
 
     async def remove(self, name: str) -> None:
         await self._retry_change(lambda members: members.remove(name), excluded=name)
@@ -194,6 +205,7 @@ class MembershipOperator:
             raise InvariantViolation("audit", f"{name} rejoined with its old ID")
 
     async def _retry_change(self, change: Callable[[MemberClient], Awaitable[ResultT]], excluded: str = "") -> ResultT:
+        """Runs a change on the operator's host until it succeeds. The member `excluded` is not contacted."""
         results: list[ResultT] = []
 
         async def run_operator(runtime: Runtime) -> None:

@@ -38,7 +38,8 @@ def fast_moves() -> Iterator[None]:
 
 def zone_of(node: str) -> str:
     """Returns the zone of a node, by its number."""
-    return ZONES[int(node.rpartition("-")[2]) % len(ZONES)]
+    _, _, number = node.rpartition("-")
+    return ZONES[int(number) % len(ZONES)]
 
 
 def placement_settings(service: str) -> Settings:
@@ -69,19 +70,24 @@ class MoveSchedule:
         self.deleted_replicas += 1
         group = replica.group.group_id
         running = self._running().values()
-        others = [each.host.replicas[group] for each in running if group in each.host.replicas]
-        others.append(replica)
+        replicas = [service.host.replicas[group] for service in running if group in service.host.replicas]
+        replicas.append(replica)
         # A leader that a majority follows has the current configuration.
-        leaders = [each for each in others if each.group.core.role is Role.LEADER and _is_followed(each, others)]
+        leaders = [
+            other for other in replicas if other.group.core.role is Role.LEADER and _is_followed(other, replicas)
+        ]
         has_data = replica.recovery_stage is RecoveryStage.SETTLED
-        if has_data and any(replica.member_id in each.configuration.voters for each in leaders):
+        is_voter = any(replica.member_id in leader.configuration.voters for leader in leaders)
+        if has_data and is_voter:
             self._cluster.broken.append(f"a voter has deleted its replica of group {group}")
 
     async def grow(self) -> None:
         """Adds members until there are NODES_MAX."""
-        for number in range(len(self._cluster.hosts_of_service(self._service)) + 1, NODES_MAX + 1):
+        member_count = len(self._cluster.hosts_of_service(self._service))
+        for number in range(member_count + 1, NODES_MAX + 1):
             name = f"{self._service}-{number}"
-            self._cluster.add_member(name, await self._operator.add(name))
+            member_id = await self._operator.add(name)
+            self._cluster.add_member(name, member_id)
 
     async def shrink(self) -> None:
         """Removes one member of each zone."""
@@ -105,12 +111,15 @@ class MoveSchedule:
         """Wipes the disk of a member, at a time when no voter is recovering. Two such members could lose a shard."""
         await asyncio.sleep(after_s)
         hosts = self._cluster.hosts_of_service(self._service)
-        while sum(not _has_recovering_voter(each) for each in self._running().values()) < len(hosts):  # noqa: ASYNC110
+        while self._count_recovered_members() < len(hosts):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         host = self._cluster.world.random.choice(hosts)
         host.kill()
         host.wipe()
         self._cluster.boot(host)
+
+    def _count_recovered_members(self) -> int:
+        return sum(1 for service in self._running().values() if not _has_recovering_voter(service))
 
     async def lose_zone(self, after_s: float, for_s: float) -> None:
         """Cuts the power of one zone for a time."""
@@ -136,35 +145,40 @@ class MoveSchedule:
         running = self._running()
         if len(running) < len(self._cluster.hosts_of_service(self._service)):
             return "a member is down"
-        tables = [service.table_view.table for service in running.values()]
-        if not tables[0].replicas or any(table != tables[0] for table in tables):
+        table, *other_tables = [service.table_view.table for service in running.values()]
+        if not table.replicas or any(other != table for other in other_tables):
             return "the members have no placement table, or different ones"
-        replicas: dict[int, list[tuple[str, Replica[Any]]]] = {group: [] for group in tables[0].shards}
+        replicas: dict[int, list[tuple[str, Replica[Any]]]] = {group: [] for group in table.shards}
         for host, service in running.items():
             if failed := [check.detail for check in service.checks() if not check.ok]:
                 return f"{host.name} is not ready: {failed}"
-            for shard in (shard for state in service.local_replicas.states for shard in state.shards):
-                replicas.setdefault(shard.group, []).append((host.name, shard.replica))
-        for group, found in replicas.items():
-            placement = tables[0].shards.get(group)
-            names = [name for name, _ in found]
-            if placement is None or placement.is_moving or sorted(map(zone_of, names)) != list(ZONES):
+            for state in service.local_replicas.states:
+                for shard in state.shards:
+                    replicas.setdefault(shard.group, []).append((host.name, shard.replica))
+        for group, group_replicas in replicas.items():
+            placement = table.shards.get(group)
+            names = [name for name, _ in group_replicas]
+            has_one_per_zone = sorted(map(zone_of, names)) == list(ZONES)
+            if placement is None or placement.is_moving or not has_one_per_zone:
                 return f"group {group} is on {names}, and its placement is {placement}"
-            if any(replica.configuration != Configuration(frozenset(placement.voters)) for _, replica in found):
+            expected = Configuration(frozenset(placement.voters))
+            if any(replica.configuration != expected for _, replica in group_replicas):
                 return f"the Raft configuration of group {group} differs from its placement"
         return ""
 
 
 def _is_followed(leader: Replica[Any], replicas: list[Replica[Any]]) -> bool:
+    """Returns whether a majority of the voters is in the leader's term, and no configuration change is pending."""
     voters = leader.configuration.voters
-    followers = sum(each.member_id in voters and each.status.term == leader.status.term for each in replicas)
-    return 2 * followers > len(voters) and not leader.group.core.has_pending_configuration
+    term = leader.status.term
+    followers = [replica for replica in replicas if replica.member_id in voters and replica.status.term == term]
+    return 2 * len(followers) > len(voters) and not leader.group.core.has_pending_configuration
 
 
 def _has_recovering_voter(service: PlacedService[Any]) -> bool:
     in_transit = service.local_replicas.groups_in_transit()
     replicas = service.host.replicas
-    is_recovering = any(each.recovery_status for group, each in replicas.items() if group not in in_transit)
+    is_recovering = any(replica.recovery_status for group, replica in replicas.items() if group not in in_transit)
     return is_recovering or service.has_unopened_groups() or bool(service.local_replicas.unopened_groups())
 
 

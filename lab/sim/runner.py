@@ -51,7 +51,8 @@ def run_seeds(
     begun_s = time.monotonic()
     try:
         for seed in seeds:
-            if minutes is not None and totals.seeds and totals.took_s >= minutes * 60:
+            is_time_up = minutes is not None and totals.took_s >= minutes * 60
+            if is_time_up and totals.seeds:  # At least one seed runs.
                 break
             before_s = time.monotonic()
             result = run_seed(scenario, seed, without=without, histories_dir=histories_dir)
@@ -116,13 +117,13 @@ def _print_totals(totals: SeedTotals, *, as_json: bool) -> None:
     if totals.failures:
         rows = [
             (
-                str(play.outcome.seed),
-                play.verdict,
-                play.checker or "-",
-                f"{play.outcome.virtual_s:.3f}",
-                _truncate_failure(play.failure),
+                str(result.outcome.seed),
+                result.verdict,
+                result.checker or "-",
+                f"{result.outcome.virtual_s:.3f}",
+                _truncate_failure(result.failure),
             )
-            for play in totals.failures
+            for result in totals.failures
         ]
         print("\n" + format_table(("SEED", "VERDICT", "CHECKER", "AT_S", "FAILURE"), rows, sys.stdout) + "\n")
         _print_replay_commands(totals.failures)

@@ -49,36 +49,39 @@ def find_seed_catching_mutation(
             took_s = time.monotonic() - began_s
             passes = seed in proven or run_seed(mutation.scenario, seed).passed
             return MutationTestResult(mutation, seed, result.checker, result.failure, passes, count, took_s)
-    return MutationTestResult(mutation, None, "", "", False, len(seeds), time.monotonic() - began_s)
+    took_s = time.monotonic() - began_s
+    return MutationTestResult(
+        mutation, seed=None, checker="", failure="", passes=False, seeds=len(seeds), took_s=took_s
+    )
 
 
 def run_mutation_tests(mutations: Sequence[MutationTest], seeds: range) -> int:
     """Tests each safeguard and prints a table. Returns 0 if each has a seed that fails only without it, else 1."""
-    all_found: list[MutationTestResult] = []
+    results: list[MutationTestResult] = []
     for mutation in mutations:
-        found = find_seed_catching_mutation(mutation, seeds)
-        all_found.append(found)
-        print(f"{mutation.safeguard}: {_describe_detection(found)}", flush=True)
+        result = find_seed_catching_mutation(mutation, seeds)
+        results.append(result)
+        print(f"{mutation.safeguard}: {_describe_detection(result)}", flush=True)
     rows = [
         (
-            found.proof.safeguard,
-            found.proof.scenario,
-            "none" if found.seed is None else str(found.seed),
-            found.checker or "-",
-            f"{found.took_s:.1f}",
-            "yes" if found.passes else "NO",
+            result.proof.safeguard,
+            result.proof.scenario,
+            "none" if result.seed is None else str(result.seed),
+            result.checker or "-",
+            f"{result.took_s:.1f}",
+            "yes" if result.passes else "NO",
         )
-        for found in all_found
+        for result in results
     ]
     header = ("SAFEGUARD", "SCENARIO", "SEED", "CHECKER", "SECONDS", "PASSES WITH IT")
     print("\n" + format_table(header, rows, sys.stdout))
-    good = sum(found.seed is not None and found.passes for found in all_found)
-    print(f"\n{good} of {len(all_found)} safeguards have a seed that fails only without them")
-    return 0 if good == len(all_found) else 1
+    proven_count = sum(result.seed is not None and result.passes for result in results)
+    print(f"\n{proven_count} of {len(results)} safeguards have a seed that fails only without them")
+    return 0 if proven_count == len(results) else 1
 
 
-def _describe_detection(found: MutationTestResult) -> str:
-    if found.seed is None:
-        return f"not detected in {found.seeds} seeds"
-    line = found.failure.partition("\n")[0]
-    return f"seed {found.seed} ({found.took_s:.1f} s), {line[:HINT_WIDTH]}"
+def _describe_detection(result: MutationTestResult) -> str:
+    if result.seed is None:
+        return f"not detected in {result.seeds} seeds"
+    line = result.failure.partition("\n")[0]
+    return f"seed {result.seed} ({result.took_s:.1f} s), {line[:HINT_WIDTH]}"

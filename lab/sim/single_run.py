@@ -97,54 +97,52 @@ def run_seed(
 
     Errors in the run are part of the result. Raises OSError if histories cannot be written to `histories_dir`.
     """
-    chosen = load_scenario(scenario)
+    config = load_scenario(scenario)
     with isolated_heap():
-        result = _run_and_check(chosen, scenario, seed, without, record, histories_dir)
+        result = _run_and_check(config, scenario, seed, without, record, histories_dir)
         # Free the world now. After the block, only a collection of the whole process could free it.
         gc.collect()
     return result
 
 
 def _run_and_check(
-    chosen: ScenarioConfig, scenario: str, seed: int, without: str, record: bool, histories_dir: Path | None
+    config: ScenarioConfig, scenario: str, seed: int, without: str, record: bool, histories_dir: Path | None
 ) -> RunResult:
-    world = World(seed, options=chosen.options, limits=chosen.limits, record=record)
+    world = World(seed, options=config.options, limits=config.limits, record=record)
     histories = HistoryCollection(lambda: int(world.virtual_s * 1e9))
-    failed: BaseException | None = None
-    with chosen.without_safeguard(without), _logging_disabled():
+    run_error: BaseException | None = None
+    with config.without_safeguard(without), _logging_disabled():
         try:
-            outcome = world.run_scenario(lambda world: chosen.scenario(world, histories))
+            outcome = world.run_scenario(lambda world: config.scenario(world, histories))
         except SimulationFailed as error:
-            failed = _unwrap_exception_group(error.__cause__ or error)
+            run_error = _unwrap_exception_group(error.__cause__ or error)
             outcome = world.outcome()
     # Write the histories first, so that they survive a checker crash.
     stem = f"{scenario}-{seed}" + (f"-without-{without}" if without else "")
     paths = tuple(histories.write(histories_dir, stem)) if histories_dir is not None else ()
     # A violation seen by clients takes precedence over the run's own error, which may be just a consequence.
-    verdicts = [] if isinstance(failed, DeterminismLeak) else list(histories.check_all())
-    wrong = next((verdict for verdict in verdicts if verdict.answer == "no"), None)
-    unsure = next((verdict for verdict in verdicts if verdict.answer == "unknown"), None)
+    verdicts = [] if isinstance(run_error, DeterminismLeak) else list(histories.check_all())
+    violation = next((verdict for verdict in verdicts if verdict.answer == "no"), None)
+    inconclusive = next((verdict for verdict in verdicts if verdict.answer == "unknown"), None)
+    reported = violation
+    if violation is None and run_error is None:
+        reported = inconclusive
     result = RunResult(scenario, without, outcome, "yes", log=tuple(world.trace.log or ()), histories=paths)
-    if wrong is not None or (failed is None and unsure is not None):
-        verdict = wrong or unsure
-        assert verdict is not None
-        return replace(
-            result,
-            verdict=verdict.answer,
-            failure=_format_verdict(verdict)
-            + ("" if failed is None else f"\nThe run ended with {_format_error(failed)}"),
-            checker=verdict.model,
-            story=world.trace.format_recent_events(),
-        )
-    if failed is None:
+    if reported is not None:
+        failure = _format_verdict(reported)
+        if run_error is not None:
+            failure += f"\nThe run ended with {_format_error(run_error)}"
+        story = world.trace.format_recent_events()
+        return replace(result, verdict=reported.answer, failure=failure, checker=reported.model, story=story)
+    if run_error is None:
         return result
     return replace(
         result,
-        verdict="unknown" if isinstance(failed, DeterminismLeak | LimitReached) else "no",
-        failure=_format_error(failed),
-        checker=failed.checker if isinstance(failed, InvariantViolation) else "",
+        verdict="unknown" if isinstance(run_error, DeterminismLeak | LimitReached) else "no",
+        failure=_format_error(run_error),
+        checker=run_error.checker if isinstance(run_error, InvariantViolation) else "",
         story=world.trace.format_recent_events(),
-        traceback="".join(traceback.format_exception(failed)),
+        traceback="".join(traceback.format_exception(run_error)),
     )
 
 
@@ -160,8 +158,9 @@ def _logging_disabled() -> Iterator[None]:
 
 
 def _format_verdict(verdict: Verdict) -> str:
-    lines = [f"{verdict.model}: {verdict.summary}", *(f"{each.name}: {each.text}" for each in verdict.anomalies)]
-    return "\n".join(lines[: 1 + ANOMALIES_REPORTED_MAX])
+    lines = [f"{verdict.model}: {verdict.summary}"]
+    lines += [f"{anomaly.name}: {anomaly.text}" for anomaly in verdict.anomalies[:ANOMALIES_REPORTED_MAX]]
+    return "\n".join(lines)
 
 
 def _format_error(error: BaseException) -> str:

@@ -32,34 +32,40 @@ def match_sends_to_receives(log: Sequence[TraceEvent]) -> dict[int, int]:
     Each direction delivers bytes in order, but one receive may cover several messages, and data in flight when a
     connection breaks is never received.
     """
+    # The undelivered sends of each pipe, as (stream offset of the message's end, log index).
     pending: dict[int, deque[tuple[int, int]]] = {}
-    sent: dict[int, int] = {}
-    received: dict[int, int] = {}
-    found: dict[int, int] = {}
+    sent_bytes: dict[int, int] = {}
+    received_bytes: dict[int, int] = {}
+    receive_by_send: dict[int, int] = {}
     for index, event in enumerate(log):
         if event.what == "sends" and event.pipe:
-            sent[event.pipe] = sent.get(event.pipe, 0) + event.size
-            pending.setdefault(event.pipe, deque()).append((sent[event.pipe], index))
+            sent_bytes[event.pipe] = sent_bytes.get(event.pipe, 0) + event.size
+            pending.setdefault(event.pipe, deque()).append((sent_bytes[event.pipe], index))
         elif event.what == "takes" and event.pipe:
-            received[event.pipe] = received.get(event.pipe, 0) + event.size
-            waiting = pending[event.pipe]
-            while waiting and waiting[0][0] <= received[event.pipe]:
-                found[waiting.popleft()[1]] = index
-    return found
+            received_bytes[event.pipe] = received_bytes.get(event.pipe, 0) + event.size
+            sends = pending[event.pipe]
+            while sends:
+                end_offset, send_index = sends[0]
+                if end_offset > received_bytes[event.pipe]:
+                    break
+                sends.popleft()
+                receive_by_send[send_index] = index
+    return receive_by_send
 
 
 def render_diagram(log: Sequence[TraceEvent], *, only: Collection[str] = ()) -> str:
     """Returns the SVG diagram of all hosts or those in `only`, limited to the last EVENTS_MAX events."""
     arrows = match_sends_to_receives(log)
     hosts = [host for host in column_names(log) if not only or host in only]
-    across = {host: LEFT + COLUMN // 2 + COLUMN * number for number, host in enumerate(hosts)}
-    # A message to or from an omitted host would be an empty row.
-    shown = [
-        index
-        for index, event in enumerate(log)
-        if event_column(event) in across and (not event.peer or event.peer in across)
-    ][-EVENTS_MAX:]
-    down = {index: TOP + ROW * (row + 1) for row, index in enumerate(shown)}
+    x_by_host = {host: LEFT + COLUMN // 2 + COLUMN * number for number, host in enumerate(hosts)}
+    drawable = []
+    for index, event in enumerate(log):
+        # A message to or from an omitted host would be an empty row.
+        has_omitted_peer = event.peer and event.peer not in x_by_host
+        if event_column(event) in x_by_host and not has_omitted_peer:
+            drawable.append(index)
+    shown = drawable[-EVENTS_MAX:]
+    y_by_index = {index: TOP + ROW * (row + 1) for row, index in enumerate(shown)}
     width = LEFT + COLUMN * len(hosts)
     height = TOP + ROW * (len(shown) + 2)
     parts = [
@@ -70,27 +76,27 @@ def render_diagram(log: Sequence[TraceEvent], *, only: Collection[str] = ()) -> 
         '<path d="M0,0 L8,3 L0,6 z" fill="#2a6fb0"/></marker></defs>',
     ]
     names: list[str] = []
-    for host, x in across.items():
+    for host, x in x_by_host.items():
         parts.append(f'<line x1="{x}" y1="{TOP}" x2="{x}" y2="{height}"/>')
         names += [
             f'<text class="h" x="{x}" y="{TOP - 12 + ROW * row}">{escape(host)}</text>'
             for row in range(0, len(shown) + 1, HOST_HEADER_INTERVAL_ROWS)
         ]
-    before_s = -1.0
-    for index, y in down.items():
+    previous_s = -1.0
+    for index, y in y_by_index.items():
         event = log[index]
-        x = across[event_column(event)]
-        if event.virtual_s != before_s:
+        x = x_by_host[event_column(event)]
+        if event.virtual_s != previous_s:
             parts.append(f'<text class="t" x="{LEFT - 8}" y="{y + 4}">{event.virtual_s:.6f}</text>')
-            before_s = event.virtual_s
+            previous_s = event.virtual_s
         if event.what == "takes":
             continue
         if event.what != "sends":
             parts.append(f'<circle cx="{x}" cy="{y}" r="3"/>')
             parts.append(f'<text x="{x + 7}" y="{y + 4}">{escape(event.what)}</text>')
             continue
-        end_x = across[event.peer]
-        end_y = down.get(arrows.get(index, -1))
+        end_x = x_by_host[event.peer]
+        end_y = y_by_index.get(arrows[index]) if index in arrows else None
         title = f"<title>{event.size} bytes to {escape(event.peer)}</title>"
         if end_y is None:
             # The message was lost or still in flight, so draw a stub toward its destination.

@@ -106,7 +106,8 @@ async def choose_targets(cluster: Cluster, target: FaultTarget) -> list[SimHost]
     random = cluster.world.random
     members = cluster.members
     if target == "leader":
-        return [await cluster.leader() or random.choice(members)]
+        leader = await cluster.leader()
+        return [leader or random.choice(members)]
     if target == "client":
         return [random.choice(cluster.clients)]
     count = {"one": 1, "minority": (len(members) - 1) // 2, "all": len(members)}[target]

@@ -64,15 +64,17 @@ class Isolate(_PartitionNemesis):
         member = await self._choose_member(cluster)
         # An isolated member without requests can do no harm, so a client is isolated with it.
         client = cluster.world.random.choice(cluster.clients) if cluster.clients else None
-        member.record_event(f"isolated{'' if self._open_way == 'none' else f', except for direction {self._open_way}'}")
+        exception = "" if self._open_way == "none" else f", except for direction {self._open_way}"
+        member.record_event(f"isolated{exception}")
         inside = [member] if client is None else [member, client]
         for host in (*cluster.members, *cluster.clients):
             if host in inside:
                 continue
             for inner in inside:
-                if self._open_way != "out" or inner is not member:
+                open_way = self._open_way if inner is member else "none"
+                if open_way != "out":
                     self._cut_link(cluster, inner, host)
-                if self._open_way != "in" or inner is not member:
+                if open_way != "in":
                     self._cut_link(cluster, host, inner)
 
 
@@ -117,7 +119,8 @@ class RingMajority(_PartitionNemesis):
         count = len(ring)
         window = count // 2 + 1
         for index, listener in enumerate(ring):
-            reachable = {(index + step - window // 2) % count for step in range(window)}
+            window_start = index - window // 2  # The window is centered on the listener.
+            reachable = {(window_start + step) % count for step in range(window)}
             for other in range(count):
                 if other not in reachable:
                     self._cut_link(cluster, ring[other], listener)
@@ -152,10 +155,12 @@ class SwizzleClog(Nemesis):
     def _set_clogged(self, cluster: Cluster, member: SimHost, *, clogged: bool) -> None:
         net = cluster.world.net
         for other in (*cluster.members, *cluster.clients):
-            # A link between two clogged members stays clogged until both are unclogged.
-            if other is not member and (clogged or other not in self._clogged):
-                change_link = net.clog if clogged else net.unclog
-                change_link(member.name, other.name, both=True)
+            if other is member:
+                continue
+            if clogged:
+                net.clog(member.name, other.name, both=True)
+            elif other not in self._clogged:  # A link between two clogged members waits until both are unclogged.
+                net.unclog(member.name, other.name, both=True)
 
 
 class SlowNetwork(Nemesis):

@@ -57,7 +57,8 @@ FAULT_KINDS_MIN = 3
 async def inject_swarm_faults(cluster: Cluster, more: FaultFactories = (), *, for_s: float) -> None:
     """Injects overlapping faults from a seeded subset of ALL_FAULTS, plus all kinds in `more`."""
     random = cluster.world.random
-    menu = [*random.sample(ALL_FAULTS, random.randint(FAULT_KINDS_MIN, len(ALL_FAULTS))), *more]
+    kind_count = random.randint(FAULT_KINDS_MIN, len(ALL_FAULTS))
+    menu = [*random.sample(ALL_FAULTS, kind_count), *more]
     await inject_faults(cluster, menu, for_s=for_s, gap_s=random.choice((0.7, 1.5, 3.0)))
 
 
