@@ -39,10 +39,12 @@ class RelayEnd(asyncio.Protocol):
         self._on_data: Callable[[bytes], None] = self._buffer
         self._on_end: Callable[[], None] | None = None
         self._other: RelayEnd | None = None
+        """The end whose input is written to this one. It is paused while this end's write buffer is full."""
         self._arrived = asyncio.Event()
         self._has_ended = False
-        self._pauses: set[str] = set()
-        self._is_full = False
+        """Whether the input has ended."""
+        self._pause_reasons: set[str] = set()
+        self._is_write_buffer_full = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
@@ -73,25 +75,25 @@ class RelayEnd(asyncio.Protocol):
             self.closed.set_result(None)
 
     def pause_writing(self) -> None:
-        self._is_full = True
+        self._is_write_buffer_full = True
         if self._other is not None:
             self._other.pause("flow control")
 
     def resume_writing(self) -> None:
-        self._is_full = False
+        self._is_write_buffer_full = False
         if self._other is not None:
             self._other.resume("flow control")
 
     def pause(self, reason: str) -> None:
         """Stops reading until `resume` has been called for every reason."""
-        if not self._pauses and not self.transport.is_closing():
+        if not self._pause_reasons and not self.transport.is_closing():
             self.transport.pause_reading()
-        self._pauses.add(reason)
+        self._pause_reasons.add(reason)
 
     def resume(self, reason: str) -> None:
-        if reason in self._pauses:
-            self._pauses.remove(reason)
-            if not self._pauses and not self.transport.is_closing():
+        if reason in self._pause_reasons:
+            self._pause_reasons.remove(reason)
+            if not self._pause_reasons and not self.transport.is_closing():
                 self.transport.resume_reading()
 
     async def peek(self, count: int) -> bytes:
@@ -113,7 +115,8 @@ class RelayEnd(asyncio.Protocol):
         is_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
         tls = context.wrap_bio(self._incoming, self._outgoing, is_server, server_hostname)
         while True:
-            self._incoming.write(await self.read(len(self.unread)))
+            received = await self.read(len(self.unread))
+            self._incoming.write(received)
             self.resume("unread")
             try:
                 tls.do_handshake()
@@ -129,7 +132,7 @@ class RelayEnd(asyncio.Protocol):
     def relay_to(self, other: "RelayEnd", on_data: Callable[[bytes], None], on_end: Callable[[], None]) -> None:
         """Passes all input to `on_data` and its end to `on_end`, and pauses while `other` cannot send."""
         other._other = self
-        if other._is_full:
+        if other._is_write_buffer_full:
             self.pause("flow control")
         self._on_data = on_data
         self._on_end = on_end
@@ -196,8 +199,9 @@ class RelayEnd(asyncio.Protocol):
         has_ended = False
         try:
             while not has_ended and (self._incoming.pending or tls.pending()):
-                records.append(tls.read(TLS_RECORD_BYTES))
-                has_ended = not records[-1]
+                record = tls.read(TLS_RECORD_BYTES)
+                records.append(record)
+                has_ended = not record
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError:
@@ -218,6 +222,7 @@ class Backlog:
     def __init__(self, source: RelayEnd) -> None:
         """Creates a backlog that pauses `source` while its steps hold more than BUFFER_BYTES."""
         self.is_busy = False
+        """Whether steps are running. It stays true after `cancel` or a failed step, so that no further step starts."""
         self._source = source
         self._steps: deque[tuple[Callable[[], Awaitable[None] | None], int]] = deque()
         self._bytes = 0

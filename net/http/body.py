@@ -47,13 +47,18 @@ class BodyStream:
         """Bytes received, including those not yet read."""
         self.has_ended = length == 0
         self.has_raised_error = False
+        """Whether the reader has received the error of `fail`."""
         self._on_wanted = on_wanted
-        self._progress_timeout_s = self._period_left_s = patience_s
+        self._progress_timeout_s = patience_s
+        self._period_left_s = patience_s
+        """The time for which readers may still wait in the current progress period."""
         self._too_slow = too_slow
         self._received_at_period_start = 0
         self._chunks: deque[bytes] = deque()
         self._chunk_offset = 0
+        """The number of bytes of the first chunk that have been read."""
         self._target: memoryview | None = None
+        """The unfilled part of the waiting reader's buffer, or None if it supplied none."""
         self._waiter: asyncio.Future[None] | None = None
         self._error: BaseException | None = None
         self._timer: asyncio.TimerHandle
@@ -82,9 +87,11 @@ class BodyStream:
             elif self.has_ended:
                 break
             else:
-                before = self.received_bytes
+                received_before = self.received_bytes
                 await self._wait_for_data(buffer[filled:])
-                filled = min(filled + self.received_bytes - before, len(buffer))
+                # The new bytes went directly into the buffer, and any excess into `_chunks`.
+                arrived = self.received_bytes - received_before
+                filled = min(filled + arrived, len(buffer))
         return filled
 
     async def read(self, size_max: int) -> bytes:
@@ -157,7 +164,9 @@ class BodyStream:
         """The number of body bytes not yet received; infinite if the length is unknown."""
         if self.has_ended:
             return 0
-        return math.inf if self.length is None or self._error is not None else self.length - self.received_bytes
+        if self.length is None or self._error is not None:
+            return math.inf
+        return self.length - self.received_bytes
 
     @property
     def has_waiting_reader(self) -> bool:

@@ -46,6 +46,7 @@ class _OriginPool:
     def __init__(self, connections_max: int) -> None:
         self.slots = asyncio.Semaphore(connections_max)
         self.users = 0
+        """The number of requests that hold a slot or wait for one."""
         self.idle: deque[HttpClientConnection] = deque()
         """Idle connections, most recently used last."""
 
@@ -89,7 +90,8 @@ class HttpClient:
         if isinstance(body, bytes):
             length = len(body)
         for default in self._default_headers:
-            if all(name.lower() != default[0] for name, _ in headers):
+            default_name, _ = default
+            if all(name.lower() != default_name for name, _ in headers):
                 headers = [*headers, default]
         head = encode_request_head(method, url, headers, length=length, close=False)
         reply_s_max = self._limits.reply_s_max
@@ -98,7 +100,8 @@ class HttpClient:
         try:
             return await connection.send_request(method, head, body, length=length, reply_s_max=reply_s_max)
         except NoResponse:
-            if not (was_reused and isinstance(body, bytes) and (is_idempotent or method in _IDEMPOTENT_METHODS)):
+            is_repeatable = isinstance(body, bytes) and (is_idempotent or method in _IDEMPOTENT_METHODS)
+            if not was_reused or not is_repeatable:
                 raise
         connection = await self.acquire_connection(url, is_new=True)
         return await connection.send_request(method, head, body, reply_s_max=reply_s_max)
@@ -171,7 +174,10 @@ class HttpClient:
         if len(origin.idle) >= limits.idle_max:
             return True
         may_exceed = len(self._origins) * limits.idle_max > limits.total_idle_max
-        return may_exceed and sum(len(each.idle) for each in self._origins.values()) >= limits.total_idle_max
+        if not may_exceed:
+            return False
+        total_idle = sum(len(pool.idle) for pool in self._origins.values())
+        return total_idle >= limits.total_idle_max
 
     def _schedule_idle_sweep(self) -> None:
         if self._sweep_timer is None and not self._is_closed:
@@ -181,9 +187,12 @@ class HttpClient:
 
     def _close_expired_idle(self) -> None:
         self._sweep_timer = None
-        idle_since_s = asyncio.get_running_loop().time() - self._limits.idle_s_max
+        cutoff_s = asyncio.get_running_loop().time() - self._limits.idle_s_max
         for key, origin in tuple(self._origins.items()):
-            while origin.idle and (not origin.idle[0].is_open or origin.idle[0].idle_since_s <= idle_since_s):
+            while origin.idle:
+                oldest = origin.idle[0]
+                if oldest.is_open and oldest.idle_since_s > cutoff_s:
+                    break
                 origin.idle.popleft().abort()
             if not origin.idle and not origin.users:
                 del self._origins[key]

@@ -85,9 +85,13 @@ class HttpClientConnection(HttpProtocol):
         """Response status, or 0 until the headers have been received."""
         self._keep_alive = True
         self._reply: asyncio.Future[StreamedResponse] | None = None
+        """The response of the current exchange, set when its head arrives. None while the connection is idle."""
         self._body_send_task: asyncio.Task[None] | None = None
+        """The task that is writing a large or streamed request body, or None."""
         self._is_request_large = False
+        """Whether the request may exceed KERNEL_BUFFER_BYTES_MIN, so that an abort could lose its end."""
         self._released: asyncio.Future[None] | None = None
+        """The future that `release_of` has returned for the current exchange, if any."""
         self.is_reused = False
         self.opened_s = self.idle_since_s = self._loop.time()
 
@@ -156,15 +160,13 @@ class HttpClientConnection(HttpProtocol):
     def release_of(self, response: StreamedResponse) -> asyncio.Future[None] | None:
         """Returns a future that completes when a response's exchange no longer uses the socket, or None if it has."""
         reply = self._reply
-        if (
-            reply is None
-            or not reply.done()
-            or reply.cancelled()
-            or reply.exception()
-            or reply.result() is not response
-        ):
+        if reply is None or not reply.done():
             return None
-        self._released = self._released or self._loop.create_future()
+        has_failed = reply.cancelled() or reply.exception()
+        if has_failed or reply.result() is not response:
+            return None
+        if self._released is None:
+            self._released = self._loop.create_future()
         return self._released
 
     def abort(self) -> None:
@@ -185,7 +187,8 @@ class HttpClientConnection(HttpProtocol):
 
     def _on_request_written(self, sending: asyncio.Task[None]) -> None:
         self._body_send_task = None
-        if not sending.cancelled() and (error := sending.exception()) is not None:
+        error = None if sending.cancelled() else sending.exception()
+        if error is not None:
             self._fail(error)
         self._finish_exchange_if_complete()
 
@@ -251,10 +254,12 @@ class HttpClientConnection(HttpProtocol):
         self._on_free(self)
 
     def _on_response_head(self, reply: IncomingResponse[Headers]) -> None:
-        if reply.status < 200 and reply.status != 101:
+        switches_protocol = reply.status == 101
+        is_interim = reply.status < 200 and not switches_protocol
+        if is_interim:
             return
         self._status = reply.status
-        self._keep_alive = reply.keep_alive and reply.status != 101
+        self._keep_alive = reply.keep_alive and not switches_protocol
         stream = NO_BODY
         if self._reader.has_body:
             stream = self._body = BodyStream(
@@ -272,9 +277,9 @@ class HttpClientConnection(HttpProtocol):
             self._body = None
 
     def _update_flow_control(self) -> None:
-        reads = self._body is None or self._body.has_waiting_reader
-        if reads is not self._is_reading:
-            self._set_reading(reads)
+        should_read = self._body is None or self._body.has_waiting_reader
+        if should_read is not self._is_reading:
+            self._set_reading(should_read)
 
     def _fail(self, error: BaseException) -> None:
         """Fails the pending response or its body with `error`, and aborts the connection."""
@@ -287,7 +292,8 @@ class HttpClientConnection(HttpProtocol):
     def _finish_exchange_if_complete(self) -> None:
         if self._reply is None or not self._reply.done() or self._reader.state is not COMPLETE:
             return
-        if not self._keep_alive and not (self._is_request_large and 200 <= self._status < 300):
+        must_deliver_request = self._is_request_large and 200 <= self._status < 300
+        if not self._keep_alive and not must_deliver_request:
             self.abort()  # With TLS, `close` would keep the socket for up to 30 seconds, until the server closes it.
         elif self._body_send_task is not None:  # The server may still read the request that it has accepted.
             return

@@ -86,27 +86,38 @@ class HttpConnection(HttpProtocol):
         self._peer = ""
         self._client_name = ""
         self._partial_request: IncomingRequest[Headers] | None = None
+        """The head of the request whose body is being buffered in `_body_chunks`, or None."""
         self._body_chunks: list[bytes] = []
         self._body_budget = body_budget
         self._reserved_bytes = 0
+        """The bytes of `_body_chunks` that are charged to the body budget."""
         self._expects_continue = False
         """Whether the client is waiting for 100 Continue (RFC 9110, 10.1.1)."""
         self._next_request: Request | None = None
+        """The parsed request that the task has not yet taken, or None."""
         self._current_request: Request | None = None
+        """The request that the task is handling, or None."""
         self._keep_alive = False
+        """Whether the most recently parsed request allows the connection to be reused."""
         self._protocol_error: HttpError | None = None
+        """The error to send after any parsed request. Once it is set, input is ignored and the connection closes."""
         self._task: asyncio.Task[None] | None = None
         self._request_arrived: asyncio.Future[None] = self._loop.create_future()
+        """The future that wakes the task when there is a request or a protocol error."""
         self._timer: asyncio.TimerHandle | None = None
         self._deadline_s = math.inf
         """The event-loop time in seconds at which the connection times out unless the peer acts."""
         self._on_deadline: Callable[[], None] = self.abort
         self._timed_receiving = False
+        """Whether the receive deadline has been set since the connection was last idle."""
         self._is_sending_unknown_length = False
+        """Whether a streamed response without a Content-Length is being sent."""
         self._closing = False
+        """Whether the connection closes after the requests that it has received. It then reads only a streamed body."""
         self._drain_timer: IdleTimer | None = None
         """Set by `drain`. The next response is then the connection's last."""
         self._lingers_until_s: float | None = None
+        """The latest time to close, or None. It is set after the last response, while further input is discarded."""
         self.is_busy = False
         """Whether a request is being handled and its response is not yet sent."""
         self.has_received_data = False
@@ -131,7 +142,8 @@ class HttpConnection(HttpProtocol):
         if self._lingers_until_s is not None:
             self._extend_linger(self._lingers_until_s)
             return
-        if self._protocol_error is None and (self._body is not None or not self._closing):
+        wants_input = self._body is not None or not self._closing
+        if self._protocol_error is None and wants_input:
             self._handle_events(self._parse_received(nbytes))
             self._dispatch_or_wait()
 
@@ -145,8 +157,8 @@ class HttpConnection(HttpProtocol):
         if not self.is_busy or self._is_sending_unknown_length or not self._transport.can_write_eof():
             return False  # TLS does not support half-close
         request = self._current_request or self._next_request
-        ends = self._limits.ends_at_half_close
-        if request is not None and ends is not None and ends(request):
+        ends_at_half_close = self._limits.ends_at_half_close
+        if request is not None and ends_at_half_close is not None and ends_at_half_close(request):
             return False
         self._closing = True
         self._fail_incomplete_body()
@@ -160,8 +172,10 @@ class HttpConnection(HttpProtocol):
         self._closing = True
         self._next_request = None
         self._release_body()
-        if self._task is not None and not self._fail_incomplete_body():
-            self._task.cancel()
+        if self._task is not None:
+            is_handler_notified = self._fail_incomplete_body()
+            if not is_handler_notified:
+                self._task.cancel()
         if self._outbound is not None:
             self._outbound.resume()
         if self._on_closed is not None:
@@ -184,7 +198,9 @@ class HttpConnection(HttpProtocol):
         if not self.is_busy:
             if idle_s >= STREAM_IDLE_S_MAX and self._reader.state is IDLE:
                 self._transport.close()
-        elif idle_s >= (STREAM_IDLE_S_MAX if self._is_sending_unknown_length else CALL_IDLE_S_MAX):
+            return
+        idle_s_max = STREAM_IDLE_S_MAX if self._is_sending_unknown_length else CALL_IDLE_S_MAX
+        if idle_s >= idle_s_max:
             self.abort()
 
     def abort(self) -> None:
@@ -198,10 +214,12 @@ class HttpConnection(HttpProtocol):
     # Receiving.
 
     def _handle_events(self, events: Sequence[Any]) -> None:
-        if len(events) == 3 and isinstance(events[0], IncomingRequest) and events[2] is END and not self._streams:
-            self._keep_alive = events[0].keep_alive  # Most bodies arrive together with their headers.
-            self._next_request = self._build_request(events[0], events[1])
-            return
+        if len(events) == 3 and not self._streams:  # Fast path: most bodies arrive together with their headers.
+            head, body, end = events
+            if isinstance(head, IncomingRequest) and end is END:
+                self._keep_alive = head.keep_alive
+                self._next_request = self._build_request(head, body)
+                return
         for event in events:
             if isinstance(event, IncomingRequest):
                 self._keep_alive = event.keep_alive
@@ -223,7 +241,7 @@ class HttpConnection(HttpProtocol):
                     self._next_request = self._build_request(self._partial_request, b"".join(self._body_chunks))
                     self._partial_request = None
                     self._release_body()
-            elif self._body is None:
+            elif self._body is None:  # The remaining kind of event is an HttpError.
                 self._protocol_error = event
             else:
                 self._body.fail(event)
@@ -287,9 +305,10 @@ class HttpConnection(HttpProtocol):
             self._update_flow_control()
 
     def _update_flow_control(self) -> None:
-        reads = self._body.has_waiting_reader if self._body is not None else not self._reader.has_pipelined_data
-        if reads is not self._is_reading:
-            self._set_reading(reads)
+        body = self._body
+        should_read = not self._reader.has_pipelined_data if body is None else body.has_waiting_reader
+        if should_read is not self._is_reading:
+            self._set_reading(should_read)
 
     def _on_body_demand_changed(self) -> None:
         if self._body is not None and self._body.has_waiting_reader:
@@ -357,14 +376,15 @@ class HttpConnection(HttpProtocol):
         try:
             await self._request_arrived
             while True:
-                request, self._next_request = self._next_request, None
+                request = self._next_request
+                self._next_request = None
                 if request is not None:
                     self._current_request = request
-                    handling = (
-                        self._handle_sampled_request(request, self._tracer)
-                        if request.headers.may_be_sampled and self._tracer is not None and self._tracer.is_enabled
-                        else self._handle_request(request, self._handler, keep_alive=self._keep_alive)
-                    )
+                    tracer = self._tracer
+                    if request.headers.may_be_sampled and tracer is not None and tracer.is_enabled:
+                        handling = self._handle_sampled_request(request, tracer)
+                    else:
+                        handling = self._handle_request(request, self._handler, keep_alive=self._keep_alive)
                     if len(request.body) > EXEMPT_BYTES and self._body_budget is not None:
                         with self._body_budget.hold(len(request.body)):
                             is_reusable = await handling
@@ -374,8 +394,8 @@ class HttpConnection(HttpProtocol):
                         self._close_gracefully(is_sending=not request.stream.has_ended)
                         return
                     self._current_request = request = None  # Otherwise an idle connection would keep it alive.
-                    if more := self._reader.start_next_message():
-                        self._handle_events(more)
+                    if pipelined_events := self._reader.start_next_message():
+                        self._handle_events(pipelined_events)
                     if not self._is_reading:
                         self._update_flow_control()
                 elif self._protocol_error is not None:
@@ -426,8 +446,9 @@ class HttpConnection(HttpProtocol):
     async def _handle_sampled_request(self, request: Request, tracer: Tracer) -> bool:
         """Calls `_handle_request` within a span, which includes sending the response."""
         headers = request.headers
-        parent = parse_trace_context(",".join(headers.get_all(TRACEPARENT)), ",".join(headers.get_all(TRACESTATE)))
-        parent = parent or parse_xray_context(headers.get(XRAY_HEADER, ""))
+        traceparent = ",".join(headers.get_all(TRACEPARENT))
+        tracestate = ",".join(headers.get_all(TRACESTATE))
+        parent = parse_trace_context(traceparent, tracestate) or parse_xray_context(headers.get(XRAY_HEADER, ""))
         span = tracer.start_http_request_span(parent, request.method) if parent is not None else None
         if span is None:
             return await self._handle_request(request, self._handler, keep_alive=self._keep_alive)
@@ -468,16 +489,12 @@ class HttpConnection(HttpProtocol):
             response = Response(500, b"internal error\n")
         if self._drain_timer is not None:
             keep_alive = False
-        if (
-            keep_alive
-            and not self._closing
-            and request.stream is NO_BODY
-            and (request.method == "GET" or (request.method == "POST" and request.body))
-        ):  # Fast path for the most common requests.
-            short = encode_short_response(response, self._clock.wall_s())
-            if short is not None:
+        is_common_request = request.method == "GET" or (request.method == "POST" and request.body)
+        if keep_alive and is_common_request and not self._closing and request.stream is NO_BODY:  # Fast path.
+            encoded = encode_short_response(response, self._clock.wall_s())
+            if encoded is not None:
                 assert self._outbound is not None
-                self._outbound.write(short)
+                self._outbound.write(encoded)
                 if self._outbound.is_paused:
                     await self._outbound.drain()
                 return True
@@ -505,10 +522,12 @@ class HttpConnection(HttpProtocol):
         body = response.body
         length = response.length
         head_only = request is not None and request.method == "HEAD"
-        if isinstance(body, bytes) and (length is None or not head_only):
+        uses_declared_length = head_only and length is not None
+        if isinstance(body, bytes) and not uses_declared_length:
             length = len(body)
         chunked = length is None and request is not None and request.version == "1.1"
-        close = close or (length is None and not chunked)  # in HTTP/1.0, closing the connection ends the body
+        if length is None and not chunked:
+            close = True  # In HTTP/1.0, closing the connection ends the body.
         try:
             head = encode_head(response, self._clock.wall_s(), length=length, chunked=chunked, close=close)
         except ValueError:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import cast
 
 from net.http.body import IncompleteBody
-from net.http.client_connection import BadResponse, HttpClientConnection
+from net.http.client_connection import BadResponse, HttpClientConnection, StreamedResponse
 from net.http.message import Headers, HttpLimits
 from net.http.url import Url
 from net.http.writer import encode_request_head
@@ -32,7 +32,7 @@ class FetchLimits:
     """Maximum bytes of the status line and the header fields."""
     headers_max: int = 100
     body_bytes_max: int = 4 * 1024 * 1024
-    """Maximum body bytes to read. The rest is ignored, and `Reply.is_cut` is set."""
+    """Maximum body bytes to read. The rest is ignored, and `FetchResponse.is_cut` is set."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ def prepare_request(
     if len(body) > BODY_BYTES_MAX:
         raise ValueError(f"the body is larger than {BODY_BYTES_MAX} bytes")
     names = {name.lower() for name, _ in headers}
-    defaults = [field for field in _DEFAULTS if field[0].lower() not in names]
+    defaults = [(name, value) for name, value in _DEFAULTS if name.lower() not in names]
     head = encode_request_head(method, url, [*defaults, *headers], length=len(body), close=True)
     if len(head) > header_bytes_max:
         raise ValueError(f"the headers take more than {header_bytes_max} bytes")
@@ -119,23 +119,28 @@ async def fetch(
                 tls=tls if secure else None,
                 server_hostname=(server_hostname or url.host) if secure else None,
             )
-            async with await connection.send_request(request.method, request.head, request.body) as reply:
-                buffer = bytearray()
-                # One byte beyond the limit shows that the body is cut.
-                while len(buffer) <= limits.body_bytes_max:
-                    data = await reply.stream.read(limits.body_bytes_max + 1 - len(buffer))
-                    if not data:
-                        break
-                    buffer += data
-                size = len(buffer)
-                body = bytes(memoryview(buffer)[: limits.body_bytes_max])
-                return FetchResponse(reply.status, reply.headers, body, is_cut=size > limits.body_bytes_max)
+            reply = await connection.send_request(request.method, request.head, request.body)
+            async with reply:
+                return await _read_response(reply, limits.body_bytes_max)
     except TimeoutError as error:
         raise FetchFailed(f"{connection.progress_description} within {within_s:g} s") from error
     except (BadResponse, IncompleteBody) as error:
         raise FetchFailed(str(error)) from error
     except (OSError, ValueError) as error:
         # ValueError: an invalid DNS name (UnicodeError) or a certificate verification error.
-        raise FetchFailed(f"{'TLS' if isinstance(error, ssl.SSLError) else 'connection'} failed: {error}") from error
+        layer = "TLS" if isinstance(error, ssl.SSLError) else "connection"
+        raise FetchFailed(f"{layer} failed: {error}") from error
     finally:
         connection.abort()
+
+
+async def _read_response(reply: StreamedResponse, body_bytes_max: int) -> FetchResponse:
+    buffer = bytearray()
+    # One byte beyond the limit shows that the body is cut.
+    while len(buffer) <= body_bytes_max:
+        data = await reply.stream.read(body_bytes_max + 1 - len(buffer))
+        if not data:
+            break
+        buffer += data
+    body = bytes(memoryview(buffer)[:body_bytes_max])
+    return FetchResponse(reply.status, reply.headers, body, is_cut=len(buffer) > body_bytes_max)

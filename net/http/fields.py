@@ -110,29 +110,30 @@ class CachingHeaderParser(Generic[ViewT]):
         """The set of request targets (URLs) seen in requests whose headers were already cached."""
         self._uninterpreted_lines: dict[bytes, None] = {}
         """A cache of validated header lines whose values the parser does not have to interpret."""
-        self._others: dict[bytes, tuple[bytes, bytes, bytes]] = {}
+        self._interpreted_lines: dict[bytes, tuple[bytes, bytes, bytes]] = {}
+        """A cache of the entries for `MessageFields.interpreted`, by raw line."""
 
     def parse(self, block: bytes, status: int = 0) -> MessageFields[ViewT]:
         """Parses a header block that ends with an empty line. Raises HttpError."""
         lines = block.split(b"\r\n")
-        del lines[-2:]
-        plain = self._uninterpreted_lines
-        others = []
+        del lines[-2:]  # The final CRLF and the empty line leave two empty parts.
+        uninterpreted = self._uninterpreted_lines
+        interpreted = []
         is_new = False
-        for line in [line for line in lines if line not in plain]:
-            other = self._others.get(line)
-            if other is None:
-                found = FIELD(line)
-                if found is None:
+        for line in [line for line in lines if line not in uninterpreted]:
+            entry = self._interpreted_lines.get(line)
+            if entry is None:
+                match = FIELD(line)
+                if match is None:
                     raise HttpError(400, "a header field is malformed")
-                name = found[1].lower()
+                name = match[1].lower()
                 if name not in self._names:
-                    add_to_cache(plain, line, None)
+                    add_to_cache(uninterpreted, line, None)
                     is_new = True
                     continue
-                other = self._interpret(line, name, found[2])
-            others.append(other)
-        fields: MessageFields[ViewT] = MessageFields(lines, others)
+                entry = self._interpret(line, name, match[2])
+            interpreted.append(entry)
+        fields: MessageFields[ViewT] = MessageFields(lines, interpreted)
         if status:
             fields.status = status
         if is_new:
@@ -142,10 +143,11 @@ class CachingHeaderParser(Generic[ViewT]):
 
     def _interpret(self, line: bytes, name: bytes, value: bytes) -> tuple[bytes, bytes, bytes]:
         """Returns and caches a valid line's entry in `MessageFields.interpreted`. Raises HttpError for a bad host."""
-        entry = line, name, value.rstrip(b"\t ")
-        if name == b"host" and value and not is_host(entry[2]):
+        trimmed = value.rstrip(b"\t ")
+        if name == b"host" and value and not is_host(trimmed):
             raise HttpError(400, "the host is malformed")
-        add_to_cache(self._others, line, entry)
+        entry = line, name, trimmed
+        add_to_cache(self._interpreted_lines, line, entry)
         return entry
 
 

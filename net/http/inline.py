@@ -42,20 +42,24 @@ class SimplePostParser:
     def parse(self, data: bytes, peer: str = "", client_name: str = "") -> Request | None:
         """Returns the request if `data` is exactly one such request, and otherwise None."""
         limits = self._limits
-        end = data.find(b"\r\n\r\n")
-        if not 0 < end <= limits.header_bytes_max - 4 or not data.startswith(_REQUEST_LINE):
+        head_end = data.find(b"\r\n\r\n")
+        body_start = head_end + 4
+        if head_end <= 0 or body_start > limits.header_bytes_max or not data.startswith(_REQUEST_LINE):
             return None
-        found = self._layouts.split(data[:end])
-        body = data[end + 4 :]
-        if found is None or len(found[0]) > limits.headers_max or not 0 < len(body) <= limits.body_bytes_max:
+        split = self._layouts.split(data[:head_end])
+        if split is None:
             return None
-        headers = decode_headers(*found)
+        names, values = split
+        body = data[body_start:]
+        if len(names) > limits.headers_max or not 0 < len(body) <= limits.body_bytes_max:
+            return None
+        headers = decode_headers(names, values)
         by_name = headers.first_values
-        if (
-            by_name["content-length"] != str(len(body))
-            or not is_host(by_name["host"].encode("latin-1"))
-            or ("connection" in by_name and by_name["connection"].lower() != "keep-alive")
-        ):
+        if by_name["content-length"] != str(len(body)):
+            return None
+        if not is_host(by_name["host"].encode("latin-1")):
+            return None
+        if "connection" in by_name and by_name["connection"].lower() != "keep-alive":
             return None
         return Request("POST", "/", headers, body, "1.1", peer, client_name=client_name)
 
@@ -72,7 +76,8 @@ class InlineConnection(HttpConnection):
         """The handler's result for the request that was passed to the task."""
 
     def buffer_updated(self, nbytes: int) -> None:
-        if self.is_busy or self._reader.state is not IDLE or self._closing or self._lingers_until_s is not None:
+        is_between_requests = not self.is_busy and self._reader.state is IDLE
+        if not is_between_requests or self._closing or self._lingers_until_s is not None:
             super().buffer_updated(nbytes)
             return
         request = self._parser.parse(bytes(self._scratch[:nbytes]), self._peer, self._client_name)
@@ -89,13 +94,15 @@ class InlineConnection(HttpConnection):
         except Exception:
             log.exception("a handler failed: %s %s", request.method, request.path)
             result = Response(500, b"internal error\n")
-        if type(result) is Response and (encoded := encode_short_response(result, self._clock.wall_s())) is not None:
+        encoded = encode_short_response(result, self._clock.wall_s()) if type(result) is Response else None
+        if encoded is not None:
             try:
                 outbound.write(encoded)
             except ConnectionError:
                 return
             self._wait_for_request()
         else:
+            # The task awaits or sends the result, as if the general parser had read the request.
             self._started = result
             self._next_request = request
             self._keep_alive = True

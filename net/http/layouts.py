@@ -55,16 +55,21 @@ class LayoutCache(Generic[LayoutT]):
         `head` is a start line, which may be empty and is not parsed, and then each field preceded by CRLF. Returns None
         if a field is malformed, or if the layout is too large or not supported.
         """
-        parts = _split_at_names(head, LAYOUT_FIELDS_MAX)
+        parts = _split_at_names(head, LAYOUT_FIELDS_MAX)  # The start line, then a prefix and a value for each field.
         # The split consumed one CRLF per field. Any other CR, LF or control character makes the count too high.
-        if len(head.translate(None, _FIELD_BYTES)) != len(parts) - 1:
+        control_bytes = head.translate(None, _FIELD_BYTES)
+        if len(control_bytes) != len(parts) - 1:
             return None
-        key = b"\n".join(parts[1::2])
+        prefixes = parts[1::2]
+        key = b"\n".join(prefixes)
         try:
             layout = self._layouts[key]
         except KeyError:
-            layout = self._add_layout(key, parts[1::2])
-        return None if layout is None else (layout, parts[2::2])
+            layout = self._add_layout(key, prefixes)
+        if layout is None:
+            return None
+        values = parts[2::2]
+        return layout, values
 
     def is_repeated(self, block: bytes) -> bool:
         """Records `block` and returns whether it was seen recently, in which case its parsed form is worth caching."""
@@ -85,7 +90,8 @@ class LayoutCache(Generic[LayoutT]):
             return None
         if len(self._layouts) >= LAYOUTS_MAX:
             self._layouts.clear()
-        layout = self._layouts[key] = self._analyze(names, prefixes)
+        layout = self._analyze(names, prefixes)
+        self._layouts[key] = layout
         return layout
 
 
@@ -98,16 +104,18 @@ class LayoutHeaderParser(CachingHeaderParser[Headers]):
         self._layouts = LayoutCache(self._analyze)
 
     def parse(self, block: bytes, status: int = 0) -> MessageFields[Headers]:
-        found = self._layouts.split(b"\r\n" + block[:-4])
-        if found is None:
+        # `split` expects an empty start line, and no CRLF CRLF at the end.
+        split = self._layouts.split(b"\r\n" + block[:-4])
+        if split is None:
             return super().parse(block, status)
-        (names, control_positions), values = found
+        (names, control_positions), values = split
         lines = block.split(b"\r\n")
-        del lines[-2:]
+        del lines[-2:]  # The final CRLF and the empty line leave two empty parts.
         interpreted = []
-        for at, name in control_positions:
-            line = lines[at]
-            interpreted.append(self._others.get(line) or self._interpret(line, name, values[at]))
+        for index, name in control_positions:
+            line = lines[index]
+            entry = self._interpreted_lines.get(line) or self._interpret(line, name, values[index])
+            interpreted.append(entry)
         fields: MessageFields[Headers] = MessageFields(lines, interpreted)
         if status:
             fields.status = status
@@ -117,4 +125,6 @@ class LayoutHeaderParser(CachingHeaderParser[Headers]):
 
     def _analyze(self, names: Sequence[bytes], _: Sequence[bytes]) -> tuple[list[str], list[tuple[int, bytes]]]:
         """Returns the decoded names, and the position and name of each field that the parser interprets."""
-        return [name.decode() for name in names], [(at, name) for at, name in enumerate(names) if name in self._names]
+        decoded_names = [name.decode() for name in names]
+        control_positions = [(index, name) for index, name in enumerate(names) if name in self._names]
+        return decoded_names, control_positions

@@ -68,7 +68,8 @@ class PathTemplates(Generic[TargetT]):
             if branch.segment is None:
                 branch.segment = RadixTrie()
             branch = branch.segment.setdefault(text, _TrieNode())
-        resource = (branch.rest if has_rest else branch.exact) or _Resource(template, names, {})
+        existing = branch.rest if has_rest else branch.exact
+        resource = existing or _Resource(template, names, {})
         if resource.template != template:
             raise ValueError(f"{template} conflicts with {resource.template}: both match the same paths")
         if method in resource.methods:
@@ -87,18 +88,21 @@ class PathTemplates(Generic[TargetT]):
         is_encoded = "%" in path
         if is_encoded:
             # Only the percent sign and the slash remain encoded, so that equivalent paths are equal.
-            path = "/".join(unquote(each).replace("%", "%25").replace("/", "%2F") for each in path.split("/"))
-        found = _find_resource(self._branches, path)
-        if found is None:
+            segments = (unquote(segment).replace("%", "%25").replace("/", "%2F") for segment in path.split("/"))
+            path = "/".join(segments)
+        match = _find_resource(self._branches, path)
+        if match is None:
             return None
-        resource, values = found
-        return resource.methods, dict(zip(resource.names, map(unquote, values) if is_encoded else values, strict=True))
+        resource, values = match
+        decoded_values = map(unquote, values) if is_encoded else values
+        return resource.methods, dict(zip(resource.names, decoded_values, strict=True))
 
 
 def _parse_template(template: str) -> tuple[list[str], list[str], bool]:
     """Returns the texts around a template's `{name}` parameters, all parameter names, and whether the last parameter is
     `{name...}`. Raises ValueError.
     """
+    # Each parameter contributes its two groups: text, name, "..." or None, text, and so on.
     parts = _PARAMETER.split(template)
     texts = parts[::3]
     names = parts[1::3]
@@ -110,8 +114,10 @@ def _parse_template(template: str) -> tuple[list[str], list[str], bool]:
     if len(set(names)) < len(names):
         raise ValueError(f"the template {template!r} repeats a parameter name")
     has_rest = any(ellipses)
-    if has_rest and (any(ellipses[:-1]) or texts.pop()):
-        raise ValueError(f"{{name...}} must be the last segment of {template!r}")
+    if has_rest:
+        trailing_text = texts.pop()
+        if trailing_text or any(ellipses[:-1]):
+            raise ValueError(f"{{name...}} must be the last segment of {template!r}")
     return [text.replace("%", "%25") for text in texts], names, has_rest
 
 
@@ -123,8 +129,10 @@ def _find_resource(branches: RadixTrie[_TrieNode[TargetT]], path: str) -> tuple[
             return branch.exact, []
         if branch.segment is not None:
             value = rest.partition("/")[0]
-            if value and (found := _find_resource(branch.segment, rest[len(value) :])) is not None:
-                return found[0], [value, *found[1]]
+            match = _find_resource(branch.segment, rest[len(value) :]) if value else None
+            if match is not None:
+                resource, later_values = match
+                return resource, [value, *later_values]
         if branch.rest is not None:
             return branch.rest, [rest]
     return None

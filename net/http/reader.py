@@ -69,6 +69,10 @@ LINGER_S = 2.0
 LINGER_S_MAX = 30.0
 """The maximum seconds to delay closing while the peer keeps sending, so that it can read the response."""
 INTERIM_MAX = 8
+"""The maximum number of interim (1xx) responses before a final response."""
+_BLANK_LINE = b"\r\n\r\n"
+"""The end of a head or of the trailers. It is 4 bytes long."""
+_SLASH = ord("/")
 
 _TOKEN = rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
 _REQUEST_LINE = re.compile(rb"([A-Z][A-Z0-9_-]{0,63}) +([!-~]++)(?: +HTTP/(0\.9|1\.[01]|2\.0))?\r\n").match
@@ -139,6 +143,7 @@ class MessageReader(ABC, Generic[ViewT]):
         self._header_parser = known
         self._body_bytes = 0
         self._validated_head_end = 0
+        """The offset in a partial head up to which the lines are valid, so that each is checked only once."""
 
     @property
     def has_pipelined_data(self) -> bool:
@@ -226,9 +231,11 @@ class MessageReader(ABC, Generic[ViewT]):
         """Buffers an incomplete head. Raises HttpError if it is already invalid or too large."""
         if len(data) > self._limits.header_bytes_max:
             raise HttpError(431, f"the {self.subject}'s header is too large")
-        end = data.rfind(b"\r\n") + 2
-        lines = data[max(fields_at, self._validated_head_end) : end].split(b"\r\n")[:-1]
-        if b"\n" in data[end:] or not all(map(FIELD, lines)):
+        end = data.rfind(b"\r\n") + 2  # The end of the last complete line.
+        start = max(fields_at, self._validated_head_end)
+        new_lines = data[start:end].split(b"\r\n")[:-1]
+        has_bare_lf = b"\n" in data[end:]
+        if has_bare_lf or not all(map(FIELD, new_lines)):
             raise HttpError(400, f"malformed {self.subject}: a header field is malformed")
         self._validated_head_end = end
         self.unread = data
@@ -250,7 +257,7 @@ class MessageReader(ABC, Generic[ViewT]):
         self._body_bytes = 0
         if fields.is_chunked:
             self.transition("head with chunks")
-            self._parse_chunks(data[end - 2 :], events)
+            self._parse_chunks(data[end - 2 :], events)  # The first chunk starts with the head's last CRLF.
             return
         # Check the declared length now, so that Expect: 100-continue clients never send the body.
         self._count_body_bytes(fields.length or 0)
@@ -272,37 +279,40 @@ class MessageReader(ABC, Generic[ViewT]):
 
     def _parse_chunks(self, data: bytes, events: list[Any]) -> None:
         """Parses a chunked body. Each chunk, including the last, starts with the CRLF of the preceding line."""
-        at = 0
+        offset = 0
         limits = self._limits
         while True:
             if self.remaining_bytes:
-                chunk = data[at : at + self.remaining_bytes]
+                chunk = data[offset : offset + self.remaining_bytes]
                 if not chunk:
                     return
                 events.append(chunk)
-                at += len(chunk)
+                offset += len(chunk)
                 self.remaining_bytes -= len(chunk)
-            line = _CHUNK(data, at)
+            line = _CHUNK(data, offset)
             if line is None:
-                if _CHUNK_BEGINNING(data, at) is None:
+                if _CHUNK_BEGINNING(data, offset) is None:
                     raise HttpError(400, f"malformed {self.subject}: a chunk is malformed")
-                if len(data) - at > limits.header_bytes_max:
+                if len(data) - offset > limits.header_bytes_max:
                     raise HttpError(431, f"the {self.subject}'s header is too large")
                 break
             self.remaining_bytes = int(line[1], 16)
-            if not self.remaining_bytes:
-                end = data.find(b"\r\n\r\n", line.end())
-                if end - line.end() > limits.header_bytes_max or (end < 0 and len(data) - at > limits.header_bytes_max):
+            line_end = line.end()
+            if not self.remaining_bytes:  # The last chunk, which the trailers follow.
+                end = data.find(_BLANK_LINE, line_end)
+                is_complete = end >= 0
+                trailer_bytes = end - line_end if is_complete else len(data) - offset
+                if trailer_bytes > limits.header_bytes_max:
                     raise HttpError(431, f"the {self.subject}'s trailers are too large")
-                if end < 0:
+                if not is_complete:
                     break
-                events.append(self._parse_trailers(data[line.end() + 2 : end]))
+                events.append(self._parse_trailers(data[line_end + 2 : end]))
                 self.unread = data[end + 4 :]
                 self.transition("end")
                 return
-            at = line.end() + 2
+            offset = line_end + 2
             self._count_body_bytes(self.remaining_bytes)
-        self.unread = data[at:]
+        self.unread = data[offset:]
 
     def _count_body_bytes(self, size: int) -> None:
         """Adds `size` to the body's length. Raises HttpError (413) if the length exceeds `body_bytes_max`."""
@@ -313,14 +323,13 @@ class MessageReader(ABC, Generic[ViewT]):
     def _parse_trailers(self, trailers: bytes) -> MessageEnd:
         if not trailers:
             return END
-        found = [FIELD(line) for line in trailers.split(b"\r\n")]
-        fields = [
-            (field[1], field[2].rstrip(b"\t "))
-            for field in found
-            if field is not None and field[1].lower() not in _FORBIDDEN_TRAILERS
-        ]
-        if len(fields) < len(found):
-            raise HttpError(400, f"malformed {self.subject}: a trailer is malformed")
+        fields = []
+        for line in trailers.split(b"\r\n"):
+            match = FIELD(line)
+            if match is None or match[1].lower() in _FORBIDDEN_TRAILERS:
+                raise HttpError(400, f"malformed {self.subject}: a trailer is malformed")
+            name, value = match.groups()
+            fields.append((name, value.rstrip(b"\t ")))
         if len(fields) > self._limits.headers_max:
             raise HttpError(431, f"the {self.subject} has too many header fields")
         return MessageEnd(fields)
@@ -334,16 +343,18 @@ class RequestReader(MessageReader[ViewT]):
     def receive(self, data: bytes) -> Sequence[RequestEvent[ViewT]]:
         if self.state is IDLE:
             # Fast path: a complete request with a cached head.
-            end = data.find(b"\r\n\r\n") + 4
+            end = data.find(_BLANK_LINE) + 4
             head: IncomingRequest[ViewT] | None = self._header_parser.heads.get(data[:end])
-            if head is not None and end + (head.fields.length or 0) == len(data):
-                self.state = COMPLETE
-                return (head, data[end:], END) if head.fields.has_body else (head,)
+            if head is not None:
+                message_end = end + (head.fields.length or 0)
+                if message_end == len(data):
+                    self.state = COMPLETE
+                    return (head, data[end:], END) if head.fields.has_body else (head,)
         return super().receive(data)
 
     def _parse_head(self, data: bytes, events: list[RequestEvent[ViewT]]) -> None:
         limits = self._limits
-        known = self._header_parser
+        parser = self._header_parser
         line = _REQUEST_LINE(data)
         if line is None:
             if data[:1] in (b"\r", b"\n"):  # Empty lines before a request are ignored (RFC 9112, 2.2).
@@ -359,25 +370,27 @@ class RequestReader(MessageReader[ViewT]):
             self.transition("part of a head")
             return
         method, target, version = line.groups()
-        if version != b"1.1" or target[0] != 0x2F or b"#" in target or method == b"CONNECT":
+        is_plain_path = target[0] == _SLASH and b"#" not in target
+        if version != b"1.1" or not is_plain_path or method == b"CONNECT":
             self._validate_request_line(method, target, version)
         if len(target) > limits.target_bytes_max:
             raise HttpError(414, "the request target is too long")
         fields_at = line.end()
-        end = data.find(b"\r\n\r\n", fields_at - 2) + 4
-        if end < 4:
+        blank_line_at = data.find(_BLANK_LINE, fields_at - 2)  # Without fields, it starts with the line's own CRLF.
+        if blank_line_at < 0:
             self._buffer_partial_head(data, fields_at)
             return
+        end = blank_line_at + 4
         if end > limits.header_bytes_max:
             raise HttpError(431, "the request's header is too large")
         self._validated_head_end = 0
         block = data[fields_at:end]
-        fields = known.requests.get(block)
+        fields = parser.requests.get(block)
         is_cached = fields is not None
         if fields is None:
             fields = self._parse_fields(block)
             if not fields.is_new:
-                add_to_cache(known.requests, block, fields)
+                add_to_cache(parser.requests, block, fields)
         if fields.host is None and version == b"1.1":
             raise HttpError(400, "exactly one Host header is required")  # RFC 9112, 3.2
         if fields.is_chunked and version == b"1.0":
@@ -390,11 +403,12 @@ class RequestReader(MessageReader[ViewT]):
         else:
             self.transition("head alone")
             self.unread = data[end:]
+        # A whole head is cached only if both its fields and its target have been seen before.
         if is_cached and not fields.is_chunked:
-            if target in known.targets:
-                add_to_cache(known.heads, data[:end], request)
+            if target in parser.targets:
+                add_to_cache(parser.heads, data[:end], request)
             else:
-                add_to_cache(known.targets, target, None)
+                add_to_cache(parser.targets, target, None)
 
     def _validate_request_line(self, method: bytes, target: bytes, version: bytes | None) -> None:
         """Validates the request line. Raises HttpError for an unsupported HTTP version, CONNECT, or a
@@ -420,7 +434,7 @@ class ResponseReader(MessageReader[ViewT]):
         self.has_body = False
         self.is_for_head = False
         """Whether the next response is for a HEAD request, and so has no body."""
-        self._interim = 0
+        self._interim_count = 0
         """The number of interim responses since the last final response."""
 
     def expect_response(self, method: bytes) -> None:
@@ -431,35 +445,37 @@ class ResponseReader(MessageReader[ViewT]):
     def receive(self, data: bytes) -> Sequence[ResponseEvent[ViewT]]:
         if self.state is IDLE and not self.is_for_head:
             # Fast path: a complete response with a cached head.
-            end = data.find(b"\r\n\r\n") + 4
+            end = data.find(_BLANK_LINE) + 4
             head: IncomingResponse[ViewT] | None = self._header_parser.heads.get(data[:end])
             body_bytes = len(data) - end
             if head is not None and body_bytes > 0 and head.fields.length == body_bytes:
                 self.state = COMPLETE
                 self.has_body = True
-                self._interim = 0
+                self._interim_count = 0
                 return head, data[end:], END
         return super().receive(data)
 
     def _parse_head(self, data: bytes, events: list[ResponseEvent[ViewT]]) -> None:
-        end = data.find(b"\r\n\r\n") + 4
-        reply = self._header_parser.heads.get(data[:end]) if end >= 4 else None
+        end = data.find(_BLANK_LINE) + 4
+        is_complete = end >= 4
+        reply = self._header_parser.heads.get(data[:end]) if is_complete else None
         if reply is None:
             reply = self._parse_status_and_headers(data, end)
             if reply is None:
                 return
         fields = reply.fields
         events.append(reply)
-        if reply.status < 200 and reply.status != 101:
-            self._interim += 1
-            if self._interim > INTERIM_MAX:
+        is_interim = reply.status < 200 and reply.status != 101
+        if is_interim:
+            self._interim_count += 1
+            if self._interim_count > INTERIM_MAX:
                 raise HttpError(502, "too many interim replies")
             self.transition("interim head")
             if end < len(data):
                 self._parse_head(data[end:], events)
             return
-        self._interim = 0
-        self.has_body = not (self.is_for_head or reply.status in (101, 204, 304) or fields.length == 0)
+        self._interim_count = 0
+        self.has_body = not self.is_for_head and reply.status not in (101, 204, 304) and fields.length != 0
         if not self.has_body:
             self.transition("head alone")
             self.unread = data[end:]
@@ -472,7 +488,7 @@ class ResponseReader(MessageReader[ViewT]):
                 events += self.receive(data[end:])
 
     def _parse_status_and_headers(self, data: bytes, end: int) -> IncomingResponse[ViewT] | None:
-        """Parses a response head. Returns None if it is incomplete."""
+        """Parses a response head that ends at `end`. Returns None if it is incomplete, and `end` is then below 4."""
         line = _STATUS_LINE(data)
         if line is None:
             if _STATUS_BEGINNING(data) is None:
@@ -485,8 +501,10 @@ class ResponseReader(MessageReader[ViewT]):
         if end > self._limits.header_bytes_max:
             raise HttpError(502, "the reply's header is too large")
         self._validated_head_end = 0
-        fields = self._parse_fields(data[line.end() : end], int(line[2]))
-        reply = IncomingResponse(fields.status, fields, fields.is_keep_alive(line[1]))
-        if not fields.is_new and fields.status >= 200 and fields.status not in (204, 304):
+        version, status = line.groups()
+        fields = self._parse_fields(data[line.end() : end], int(status))
+        reply = IncomingResponse(fields.status, fields, fields.is_keep_alive(version))
+        may_have_body = fields.status >= 200 and fields.status not in (204, 304)
+        if may_have_body and not fields.is_new:
             add_to_cache(self._header_parser.heads, data[:end], reply)
         return reply

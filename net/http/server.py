@@ -56,7 +56,9 @@ def is_public_host(host: str) -> bool:
     if "." not in name or name.endswith(_RESERVED_SUFFIXES):
         return False
     try:
-        ip_address(".".join(name.split(".")[-4:]))  # No top-level domain is a number, so a prefix does not matter.
+        # No top-level domain is a number, so a prefix does not matter.
+        last_labels = name.split(".")[-4:]
+        ip_address(".".join(last_labels))
     except ValueError:
         return True
     return False
@@ -89,18 +91,21 @@ class HttpConnections:
         self._on_rejection = on_rejection
         self._clock = clock
         self._limits = limits or HttpLimits()
-        self._new_connection: Callable[..., HttpConnection] = (
-            partial(InlineConnection, cast("InlineHandler", handler), SimplePostParser(self._limits))
-            if inline
-            else partial(HttpConnection, cast("Handler", handler))
-        )
+        self._new_connection: Callable[..., HttpConnection]
+        if inline:
+            parser = SimplePostParser(self._limits)
+            self._new_connection = partial(InlineConnection, cast("InlineHandler", handler), parser)
+        else:
+            self._new_connection = partial(HttpConnection, cast("Handler", handler))
         self._connections_max = connection_limit(self._limits.connections_max)
         self._body_budget = BodyBudget(self._limits.buffered_bytes_max)
         self._streams = streams
         self._render_error = refusal
         self._header_parser = new_request_header_parser()
         self._open: dict[HttpConnection, None] = {}
+        """The open connections, as a set in the order of their acceptance."""
         self._new: dict[HttpConnection, None] = {}
+        """The open connections that may not have received data yet; see `pick_connection_to_evict`."""
         self._none_left = asyncio.Event()
         self._none_left.set()
         self._closing = False

@@ -62,8 +62,10 @@ def encode_head(response: Response, wall_s: float, *, length: int | None, chunke
     if close:
         lines.append("connection: close")
     if (spell := response.spell_name) is not None:
-        lines[1:] = [f"{spell(name)}:{value}" for name, _, value in (line.partition(":") for line in lines[1:])]
-    breaks = len(lines) + 1
+        for index in range(1, len(lines)):
+            name, _, value = lines[index].partition(":")
+            lines[index] = f"{spell(name)}:{value}"
+    breaks = len(lines) + 1  # One CRLF ends each line, and one more ends the head.
     lines += ("", "")
     head = "\r\n".join(lines)
     if head.count("\r") != breaks or head.count("\n") != breaks or "\0" in head:
@@ -83,7 +85,8 @@ def encode_short_response(response: Response, wall_s: float) -> bytes | None:
         lines = list(map(": ".join, response.headers))
         if not all(map(str.isprintable, lines)):
             return None
-        return b"%b%d\r\n%b\r\n\r\n%b" % (prefix, len(body), "\r\n".join(lines).encode("latin-1"), body)
+        header_block = "\r\n".join(lines).encode("latin-1")
+        return b"%b%d\r\n%b\r\n\r\n%b" % (prefix, len(body), header_block, body)
     except ValueError:
         return None  # `encode_head` reports the error.
 
