@@ -17,7 +17,7 @@ from structures.hash_ring import POINTS, HashRing, ring_hash
 
 RANDOM_BATCH_SIZE = 64
 """The number of random values fetched per system call, which costs more than the rest of a pick."""
-_numbers = struct.Struct(f"<{RANDOM_BATCH_SIZE}Q")
+_RANDOM_INTEGERS = struct.Struct(f"<{RANDOM_BATCH_SIZE}Q")
 _UNIT = 2.0**-53
 ScheduleEntry = tuple[int, float, int, int]
 """A weighted round-robin slot: round, time within the round, endpoint position, and pick number within the round.
@@ -70,7 +70,8 @@ class Balancer(Protocol[TargetT]):
 
 def random_floats(random: Randomness) -> list[float]:
     """Returns RANDOM_BATCH_SIZE floats in [0, 1), with 53 random bits each."""
-    return [(number >> 11) * _UNIT for number in _numbers.unpack(random.bytes(_numbers.size))]
+    integers = _RANDOM_INTEGERS.unpack(random.bytes(_RANDOM_INTEGERS.size))
+    return [(integer >> 11) * _UNIT for integer in integers]  # The shift keeps 53 of the 64 bits.
 
 
 class RoundRobin(Generic[TargetT]):
@@ -118,39 +119,42 @@ class RoundRobin(Generic[TargetT]):
         for _ in range(len(tried) + 1):
             if not targets:
                 return None
-            at = self._next
-            if at >= len(targets):
-                at = 0
-            self._next = at + 1
-            target = targets[at]
+            index = self._next
+            if index >= len(targets):
+                index = 0
+            self._next = index + 1
+            target = targets[index]
             if target not in tried:
                 return target
         # Rare: `tried` has unusable targets, or one was visited twice. Fall back to a full scan.
         return next((target for target in targets if target not in tried), None)
 
-    def _pick_earliest_deadline(self, due: list[ScheduleEntry], tried: Collection[BalancerTarget]) -> TargetT | None:
+    def _pick_earliest_deadline(
+        self, schedule: list[ScheduleEntry], tried: Collection[BalancerTarget]
+    ) -> TargetT | None:
         if not tried:
-            return self._targets[self._advance_schedule(due)]
-        passed: list[ScheduleEntry] = []
+            return self._targets[self._advance_schedule(schedule)]
+        skipped: list[ScheduleEntry] = []
         try:
-            while due:
-                if self._targets[due[0][2]] not in tried:
-                    return self._targets[self._advance_schedule(due)]
+            while schedule:
+                _, _, position, _ = schedule[0]
+                if self._targets[position] not in tried:
+                    return self._targets[self._advance_schedule(schedule)]
                 # It keeps its deadline: being tried by this call is no reason to skip it for the next.
-                passed.append(heappop(due))
+                skipped.append(heappop(schedule))
             return None
         finally:
-            for entry in passed:
-                heappush(due, entry)
+            for entry in skipped:
+                heappush(schedule, entry)
 
-    def _advance_schedule(self, due: list[ScheduleEntry]) -> int:
-        """Reschedules the endpoint with the earliest deadline in the heap `due`, and returns its index."""
-        round_number, _, position, number = due[0]
+    def _advance_schedule(self, schedule: list[ScheduleEntry]) -> int:
+        """Reschedules the endpoint with the earliest deadline in the heap `schedule`, and returns its index."""
+        round_number, _, position, number = schedule[0]
         weight = self._targets[position].weight
         if number == weight:
-            heapreplace(due, (round_number + 1, 0.5 / weight, position, 1))
+            heapreplace(schedule, (round_number + 1, 0.5 / weight, position, 1))
         else:
-            heapreplace(due, (round_number, (number + 0.5) / weight, position, number + 1))
+            heapreplace(schedule, (round_number, (number + 0.5) / weight, position, number + 1))
         return position
 
 
@@ -193,11 +197,9 @@ class LeastRequest(Generic[TargetT]):
         if not self._draws:
             self._draws = random_floats(self._random)
         if self._cumulative_weights is not None:
-            ends = (
-                self._cumulative_weights
-                if targets is self._targets
-                else list(accumulate(target.weight for target in targets))
-            )
+            ends = self._cumulative_weights
+            if tried:
+                ends = list(accumulate(target.weight for target in targets))
             return self._pick_weighted(targets, ends)
         # Random numbers are expensive, so the fractional part of one also selects the second endpoint.
         drawn = self._draws.pop() * count
@@ -210,7 +212,10 @@ class LeastRequest(Generic[TargetT]):
         return one if one.in_flight <= other.in_flight else other
 
     def _pick_weighted(self, targets: Sequence[TargetT], ends: Sequence[int]) -> TargetT:
-        """Returns the less loaded of two distinct endpoints, each sampled in proportion to its weight."""
+        """Returns the less loaded of two distinct endpoints, each sampled in proportion to its weight.
+
+        `ends` are the cumulative weights: each endpoint owns the interval of its weight's length before its end.
+        """
         total = ends[-1]
         drawn = self._draws.pop() * total
         first = bisect_right(ends, drawn)
@@ -218,8 +223,9 @@ class LeastRequest(Generic[TargetT]):
         weight = one.weight
         start = ends[first] - weight
         # The position within the first endpoint's interval is uniform in [0, 1), so it selects the second.
-        drawn = (drawn - start) / weight * (total - weight)
-        if drawn >= start:
+        fraction = (drawn - start) / weight
+        drawn = fraction * (total - weight)
+        if drawn >= start:  # Skip the first endpoint's interval.
             drawn += weight
         second = bisect_right(ends, drawn)
         if second == first or second == len(targets):
@@ -254,47 +260,47 @@ class RingHash(Generic[TargetT]):
         self._ring = HashRing()
         self._targets: dict[str, TargetT] = {}
         self._usable: list[TargetT] = []
-        self._weight = 0
+        self._usable_weight = 0
 
     def update(self, targets: Sequence[TargetT], usable: Sequence[TargetT]) -> None:
         self._targets = {target.address: target for target in targets}
         self._usable = list(usable)
-        self._weight = sum(target.weight for target in usable)
-        each = _points_per_weight(len(targets))
-        wanted = {target.address: min(POINTS_PER_TARGET_MAX, target.base_weight * each) for target in targets}
+        self._usable_weight = sum(target.weight for target in usable)
+        points_per_weight = _points_per_weight(len(targets))
+        points_by_address = {
+            target.address: min(POINTS_PER_TARGET_MAX, target.base_weight * points_per_weight) for target in targets
+        }
         ring = self._ring
-        if wanted == ring.nodes:
+        if points_by_address == ring.nodes:
             return
-        changed = [address for address, points in wanted.items() if ring.nodes.get(address) != points]
-        gone = [address for address in ring.nodes if address not in wanted]
-        if len(changed) + len(gone) > max(4, len(wanted) // 8):
-            self._ring = HashRing(wanted)
+        changed = [address for address, points in points_by_address.items() if ring.nodes.get(address) != points]
+        gone = [address for address in ring.nodes if address not in points_by_address]
+        incremental_changes_max = max(4, len(points_by_address) // 8)
+        if len(changed) + len(gone) > incremental_changes_max:
+            self._ring = HashRing(points_by_address)
             return
         for address in gone:
             ring.remove(address)
         for address in changed:
-            ring.set_node(address, wanted[address])
+            ring.set_node(address, points_by_address[address])
 
     def pick(self, key: bytes | None, tried: Collection[BalancerTarget], in_flight: int) -> TargetT | None:
         if not self._usable:
             return None
         position = ring_hash(key) if key is not None else self._random_ring_position()
         target = self._targets[self._ring.lookup(position)]
-        if (
-            target.is_usable
-            and target not in tried
-            and (self._load_max is None or self._has_capacity(target, in_flight))
-        ):
+        is_eligible = target.is_usable and target not in tried
+        if is_eligible and (self._load_max is None or self._has_capacity(target, in_flight)):
             return target
-        spare: TargetT | None = None
+        overloaded: TargetT | None = None
         for address in self._ring.iter_nodes_from(position):
             target = self._targets[address]
             if target.is_usable and target not in tried:
                 if self._has_capacity(target, in_flight):
                     return target
-                spare = spare or target
+                overloaded = overloaded or target
         # The usable targets always have capacity in total, but the untried ones may all be full.
-        return spare
+        return overloaded
 
     def _random_ring_position(self) -> int:
         if not self._draws:
@@ -304,8 +310,9 @@ class RingHash(Generic[TargetT]):
     def _has_capacity(self, target: TargetT, in_flight: int) -> bool:
         if self._load_max is None:
             return True
-        # The count includes the call being placed.
-        return target.in_flight < ceil(self._load_max * (in_flight + 1) * target.weight / self._weight)
+        total_in_flight = in_flight + 1  # The count includes the call being placed.
+        in_flight_max = ceil(self._load_max * total_in_flight * target.weight / self._usable_weight)
+        return target.in_flight < in_flight_max
 
 
 class StickyBalancer(Generic[TargetT]):
@@ -337,12 +344,14 @@ class StickyBalancer(Generic[TargetT]):
 
     def pick(self, key: bytes | None, tried: Collection[BalancerTarget], in_flight: int) -> TargetT | None:
         target = None if key is None else self._targets.get(key)
-        return target if target is not None and target not in tried else self._fallback.pick(None, tried, in_flight)
+        if target is not None and target not in tried:
+            return target
+        return self._fallback.pick(None, tried, in_flight)
 
 
 def _points_per_weight(targets: int) -> int:
     """Returns the ring points per unit of weight for `targets` endpoints. Only very large rings get fewer."""
-    each = POINTS
-    while each > POINTS_MIN and each * targets > POINTS_PER_RING_MAX:
-        each //= 2
-    return each
+    points = POINTS
+    while points > POINTS_MIN and points * targets > POINTS_PER_RING_MAX:
+        points //= 2
+    return points

@@ -63,8 +63,11 @@ class Breaker:
     def _enter_state(self, state: BreakerState, now_s: float) -> None:
         self.state = state
         self._state_change_count += 1
-        self._probes_available = self._successes_needed = self._options.probes
-        self._consecutive = self._calls = self._failures = self._calls_before = self._failures_before = 0
+        self._probes_available = self._options.probes
+        self._successes_needed = self._options.probes
+        self._consecutive_failures = 0
+        self._calls = self._failures = 0
+        self._previous_calls = self._previous_failures = 0
         self._window_began_s = now_s
         if state is BreakerState.OPEN:
             self.open_until_s = now_s + self._options.open_s
@@ -101,20 +104,21 @@ class Breaker:
             self._slide_window(now_s)
             self._calls += 1
             if not is_failure:
-                self._consecutive = 0
+                self._consecutive_failures = 0
                 return
             self._failures += 1
-            self._consecutive += 1
+            self._consecutive_failures += 1
             if self._should_open(now_s):
                 self._enter_state(BreakerState.OPEN, now_s)
 
     def _should_open(self, now_s: float) -> bool:
         options = self._options
-        if 0 < options.consecutive_failures <= self._consecutive:
+        if 0 < options.consecutive_failures <= self._consecutive_failures:
             return True
-        before = 1.0 - (now_s - self._window_began_s) / options.window_s
-        calls = self._calls + before * self._calls_before
-        failures = self._failures + before * self._failures_before
+        # The share of the previous interval that still lies in the sliding window.
+        overlap = 1.0 - (now_s - self._window_began_s) / options.window_s
+        calls = self._calls + overlap * self._previous_calls
+        failures = self._failures + overlap * self._previous_failures
         return calls >= options.calls_min and failures >= options.failure_share * calls
 
     def _slide_window(self, now_s: float) -> None:
@@ -123,11 +127,11 @@ class Breaker:
         if age_s < window_s:
             return
         if age_s < 2 * window_s:
-            self._calls_before = self._calls
-            self._failures_before = self._failures
+            self._previous_calls = self._calls
+            self._previous_failures = self._failures
         else:
-            self._calls_before = 0
-            self._failures_before = 0
+            self._previous_calls = 0
+            self._previous_failures = 0
         self._calls = 0
         self._failures = 0
         self._window_began_s = now_s - age_s % window_s

@@ -47,7 +47,9 @@ class _FlowQueue(Generic[CallT]):
     """The queued calls of one flow (a client, for fair queuing), in FIFO order."""
 
     def __init__(self, weight: int, now_s: float) -> None:
-        self.weight = self.left = weight
+        self.weight = weight
+        self.turns_left = weight
+        """The number of calls that the flow may still start in this round."""
         self.since_s = now_s
         """The time in seconds at which the flow's queue last became non-empty."""
         self.calls: OrderedDict[CallT, None] = OrderedDict()
@@ -76,13 +78,16 @@ class Bulkhead(Generic[CallT]):
             return 0.0
         options = self._options
         queue = self._flows.get(flow)
-        if (0 if queue is None else len(queue.calls)) >= options.waiting_max - len(self._flow_by_queued_call):
+        queued = 0 if queue is None else len(queue.calls)
+        free_slots = options.waiting_max - len(self._flow_by_queued_call)
+        if queued >= free_slots:
             return None
         if queue is None:
             queue = self._flows[flow] = _FlowQueue(weight, now_s)
         queue.calls[call] = None
         self._flow_by_queued_call[call] = flow
-        return options.patience_s if now_s - queue.since_s <= options.patience_s else options.standing_s
+        was_recently_empty = now_s - queue.since_s <= options.patience_s
+        return options.patience_s if was_recently_empty else options.standing_s
 
     def is_waiting(self, call: CallT) -> bool:
         return call in self._flow_by_queued_call
@@ -105,10 +110,10 @@ class Bulkhead(Generic[CallT]):
         call, _ = queue.calls.popitem(last=False)
         del self._flow_by_queued_call[call]
         self.running.add(call)
-        queue.left -= 1
+        queue.turns_left -= 1
         if not queue.calls:
             del self._flows[flow]
-        elif not queue.left:
-            queue.left = queue.weight
+        elif not queue.turns_left:
+            queue.turns_left = queue.weight
             self._flows.move_to_end(flow)
         return call

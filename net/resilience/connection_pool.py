@@ -129,9 +129,8 @@ class ConnectionPool(Generic[ConnectionT, CallerT]):
 
     def on_connected(self, connection: ConnectionT, now_s: float) -> None:
         self.connecting -= 1
-        self._expiry_times_s[connection] = now_s + self._options.lifetime_s * (
-            1.0 - LIFETIME_JITTER * self._random.random()
-        )
+        lifetime_s = self._options.lifetime_s * (1.0 - LIFETIME_JITTER * self._random.random())
+        self._expiry_times_s[connection] = now_s + lifetime_s
         if self._is_retired:
             self.expiring.add(connection)
 

@@ -67,9 +67,12 @@ class HealthCheckState:
         else:
             self.failed += 1
             self.succeeded = 0
-        was_well = self.is_healthy
-        self.is_healthy = self.failed < self._failures if was_well else self.succeeded >= self._successes
-        return self.is_healthy is not was_well
+        was_healthy = self.is_healthy
+        if was_healthy:
+            self.is_healthy = self.failed < self._failures
+        else:
+            self.is_healthy = self.succeeded >= self._successes
+        return self.is_healthy is not was_healthy
 
 
 class PooledEndpoint(BalancerTarget):
@@ -132,7 +135,8 @@ class EndpointPool(Generic[PooledT]):
         self.balancer = balancer
         self._panic_share = panic_share
         self._slow_start_s = slow_start_s
-        self._warms_until_s = 0.0
+        self._slow_start_until_s = 0.0
+        """The time at which the last slow start ends, or 0 once the weights have been recomputed after it."""
         self._connects_on_demand = connects_on_demand
         self.outliers = OutlierDetector(outliers, now_s)
         self.targets: dict[str, PooledT] = {}
@@ -156,11 +160,12 @@ class EndpointPool(Generic[PooledT]):
 
     def replace_endpoints(self, endpoints: EndpointSet, now_s: float) -> list[PooledT]:
         """Replaces the endpoint set, keeping the state of endpoints that remain. Returns the removed endpoints."""
-        known, self.targets = self.targets, {}
+        previous = self.targets
+        self.targets = {}
         # The initial endpoints skip slow start, because no others could take the load.
-        began_s = now_s if known else now_s - self._slow_start_s
+        began_s = now_s if previous else now_s - self._slow_start_s
         for endpoint in endpoints.endpoints:
-            target = known.pop(endpoint.address, None)
+            target = previous.pop(endpoint.address, None)
             was_unhealthy = target is not None and target.endpoint.health is EndpointHealth.UNHEALTHY
             if target is None:
                 target = self._make(endpoint, self.outliers.track(endpoint.address))
@@ -169,19 +174,21 @@ class EndpointPool(Generic[PooledT]):
                 self._mark_unreachable(target)
             target.endpoint = endpoint
             self.targets[endpoint.address] = target
-        for address, target in known.items():
+        for address, target in previous.items():
             self.outliers.untrack(address)
             target.is_usable = False
-        self._warms_until_s = now_s + self._slow_start_s
+        self._slow_start_until_s = now_s + self._slow_start_s
         self.recompute_usable(now_s)
-        return list(known.values())
+        return list(previous.values())
 
     def record_failure(self, target: PooledT, now_s: float) -> bool:
         """Records a failed request. Returns whether it ejected the endpoint. Callers count successes directly in the
         endpoint's `record`.
         """
-        # Removed endpoints are excluded from outlier detection.
-        if target not in self or not self.outliers.record_failure(target.record, now_s):
+        if target not in self:  # Removed endpoints are excluded from outlier detection.
+            return False
+        is_ejected = self.outliers.record_failure(target.record, now_s)
+        if not is_ejected:
             return False
         target.health.succeeded = 0  # Only later health checks can end the ejection.
         self.recompute_usable(now_s)
@@ -192,8 +199,9 @@ class EndpointPool(Generic[PooledT]):
         target = self.targets.get(address)
         if target is None:
             return
-        if target.health.succeeded >= successes and self.outliers.end_ejection(target.record):
-            has_changed = True
+        if target.health.succeeded >= successes:
+            was_ejected = self.outliers.end_ejection(target.record)
+            has_changed = has_changed or was_ejected
         if has_changed:
             if target.health.is_healthy:
                 self.begin_slow_start(target, now_s)
@@ -208,45 +216,47 @@ class EndpointPool(Generic[PooledT]):
         of `outliers` is due.
         """
         has_changed = self.outliers.sweep(now_s)
-        if has_changed or self._warms_until_s:
+        if has_changed or self._slow_start_until_s:
             self.recompute_usable(now_s)
         return has_changed
 
     def recompute_usable(self, now_s: float) -> None:
         """Recomputes the usable endpoints. It is O(n), so call it once after setting the `connectivity` of many."""
         targets = list(self)
-        if self._warms_until_s <= now_s:
-            self._warms_until_s = 0.0
+        if self._slow_start_until_s <= now_s:
+            self._slow_start_until_s = 0.0
         for target in targets:
             target.weight = target.base_weight = max(1, target.endpoint.weight)
-            if self._warms_until_s:
+            if self._slow_start_until_s:
                 target.weight = _slow_start_weight(target.weight, now_s - target.slow_start_began_s, self._slow_start_s)
             target.is_usable = False
-        weighted = [target for target in targets if target.endpoint.weight > 0] or targets
-        trusted = [target for target in weighted if target.is_healthy]
-        self.is_panicking = len(trusted) < self._panic_share * len(weighted)
-        if self.is_panicking:
-            trusted = weighted
-        usable = [target for target in trusted if target.connectivity is EndpointConnectivity.READY]
-        self.is_pending = not usable and any(target.connectivity in _CONNECTING for target in trusted)
-        if usable and self.balancer.has_key_affinity:
-            # Calls wait for the connection, so that their keys do not move.
-            usable = [
-                target
-                for target in trusted
-                if target.connectivity in (EndpointConnectivity.READY, EndpointConnectivity.NEW)
-            ]
-        elif not usable and not self.is_pending:
-            usable = [target for target in targets if target.connectivity is EndpointConnectivity.READY]
-            if not usable and self._connects_on_demand:
-                usable = targets
+        usable = self._select_usable(targets)
         for target in usable:
             target.is_usable = True
         self.balancer.update(targets, usable)
 
+    def _select_usable(self, targets: list[PooledT]) -> list[PooledT]:
+        """Applies the rules at the top of this module, and updates `is_panicking` and `is_pending`."""
+        weighted = [target for target in targets if target.endpoint.weight > 0] or targets
+        healthy = [target for target in weighted if target.is_healthy]
+        self.is_panicking = len(healthy) < self._panic_share * len(weighted)
+        candidates = weighted if self.is_panicking else healthy
+        ready = [target for target in candidates if target.connectivity is EndpointConnectivity.READY]
+        self.is_pending = not ready and any(target.connectivity in _CONNECTING for target in candidates)
+        if ready and self.balancer.has_key_affinity:
+            # Calls wait for the connection, so that their keys do not move.
+            ready_or_new = (EndpointConnectivity.READY, EndpointConnectivity.NEW)
+            return [target for target in candidates if target.connectivity in ready_or_new]
+        if ready or self.is_pending:
+            return ready
+        reachable = [target for target in targets if target.connectivity is EndpointConnectivity.READY]
+        if not reachable and self._connects_on_demand:
+            return targets
+        return reachable
+
     def begin_slow_start(self, target: PooledT, now_s: float) -> None:
         target.slow_start_began_s = now_s
-        self._warms_until_s = now_s + self._slow_start_s
+        self._slow_start_until_s = now_s + self._slow_start_s
 
     def _mark_unreachable(self, target: PooledT) -> None:
         """Marks an on-demand endpoint unreachable, so that panic mode does not send requests to a dead machine."""
