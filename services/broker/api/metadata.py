@@ -5,7 +5,7 @@ Each request first refreshes the local catalog, so a topic created on one broker
 
 import asyncio
 import heapq
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -56,26 +56,34 @@ class MetadataApi:
         await self._node.refresh_catalog()
         operations = TOPIC_OPERATIONS if request.include_topic_authorized_operations else OPERATIONS_NOT_REQUESTED
         leaders = self._shard_metadata()
-        if request.topics is None or (call.version == 0 and not request.topics):
-            found: list[Topic | _TopicMetadata] = list(self._node.catalog.topics.values())
+        # Version 0 requests all topics with an empty list.
+        wants_all_topics = request.topics is None or (call.version == 0 and not request.topics)
+        if wants_all_topics:
+            resolved: list[Topic | _TopicMetadata] = list(self._node.catalog.topics.values())
         else:
-            found = await self._resolve_topics(request, call)
-        return MetadataResponse(
-            brokers=[MetadataResponse.Broker(*broker) for broker in self._live_broker_endpoints(call)],
-            cluster_id=self._cluster_id,
-            controller_id=self._controller_id(),
-            topics=[
+            resolved = await self._resolve_topics(request, call)
+        brokers = [MetadataResponse.Broker(*broker) for broker in self._live_broker_endpoints(call)]
+        controller_id = self._controller_id()
+        topics = []
+        async for topic in call.pacer.each(resolved):
+            if not isinstance(topic, Topic):  # The error entry of an unresolved topic.
+                topics.append(topic)
+                continue
+            partitions = await self._partition_metadata(topic, range(len(topic.shards)), leaders, call.pacer)
+            topics.append(
                 _TopicMetadata(
-                    name=each.name,
-                    topic_id=each.id,
-                    is_internal=each.name in INTERNAL_TOPICS,
-                    partitions=await self._partition_metadata(each, range(len(each.shards)), leaders, call.pacer),
+                    name=topic.name,
+                    topic_id=topic.id,
+                    is_internal=topic.name in INTERNAL_TOPICS,
+                    partitions=partitions,
                     topic_authorized_operations=operations,
                 )
-                if isinstance(each, Topic)
-                else each
-                async for each in call.pacer.each(found)
-            ],
+            )
+        return MetadataResponse(
+            brokers=brokers,
+            cluster_id=self._cluster_id,
+            controller_id=controller_id,
+            topics=topics,
             cluster_authorized_operations=(
                 CLUSTER_OPERATIONS if request.include_cluster_authorized_operations else OPERATIONS_NOT_REQUESTED
             ),
@@ -104,19 +112,22 @@ class MetadataApi:
         """Returns one page of partitions, ordered by topic name and partition (KIP-966)."""
         await self._node.refresh_catalog()
         response = DescribeTopicPartitionsResponse()
-        left = min(max(request.response_partition_limit, 1), PAGE_PARTITIONS_MAX)
+        remaining = min(max(request.response_partition_limit, 1), PAGE_PARTITIONS_MAX)
         cursor = request.cursor
         leaders = self._shard_metadata()
-        names = {topic.name async for topic in call.pacer.each(request.topics)} or self._node.catalog.topics
-        async for name in call.pacer.each(await _sorted_names(list(names), call.pacer)):
+        requested_names = {topic.name async for topic in call.pacer.each(request.topics)}
+        names = await _sorted_names(list(requested_names or self._node.catalog.topics), call.pacer)
+        async for name in call.pacer.each(names):
             if cursor is not None and name < cursor.topic_name:
                 continue
             if call.session is not None and not call.session.may_describe(name):
                 if request.topics and not call.session.authorize_describe(name):
                     response.topics.append(response.Topic(ErrorCode.TOPIC_AUTHORIZATION_FAILED, name))
                 continue
-            first = max(cursor.partition_index, 0) if cursor is not None and name == cursor.topic_name else 0
-            if not left:
+            first = 0
+            if cursor is not None and name == cursor.topic_name:
+                first = max(cursor.partition_index, 0)
+            if not remaining:
                 response.next_cursor = TopicCursor(name, first)
                 break
             described = response.Topic(
@@ -125,27 +136,28 @@ class MetadataApi:
             response.topics.append(described)
             topic = self._node.catalog.topics.get(name)
             if topic is None:
-                is_name = not name_validation_error(name)
+                is_valid_name = not name_validation_error(name)
                 described.error_code = (
-                    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if is_name else ErrorCode.INVALID_TOPIC_EXCEPTION
+                    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if is_valid_name else ErrorCode.INVALID_TOPIC_EXCEPTION
                 )
                 continue
             described.topic_id = topic.id
-            numbers = range(len(topic.shards))[first : first + left]
+            numbers = range(len(topic.shards))[first : first + remaining]
             partitions = await self._partition_metadata(topic, numbers, leaders, call.pacer)
             async for partition in call.pacer.each(partitions):
                 fields = msgspec.structs.asdict(partition)
                 described.partitions.append(
                     described.Partition(**fields, eligible_leader_replicas=[], last_known_elr=[])
                 )
-            left -= len(described.partitions)
-            if first + len(described.partitions) < len(topic.shards):
-                response.next_cursor = TopicCursor(name, first + len(described.partitions))
+            remaining -= len(described.partitions)
+            next_partition = first + len(described.partitions)
+            if next_partition < len(topic.shards):
+                response.next_cursor = TopicCursor(name, next_partition)
                 break
         return response
 
     async def _resolve_topics(self, request: MetadataRequest, call: RequestContext) -> list[Topic | _TopicMetadata]:
-        """Resolves each requested topic once, by name or ID. Auto-creates missing topics if allowed."""
+        """Returns each requested topic once, or its error entry. Auto-creates missing topics if allowed."""
         catalog = self._node.catalog
         pacer = call.pacer
         ids: dict[bytes, None] = {}
@@ -157,41 +169,50 @@ class MetadataApi:
                 ids[requested.topic_id] = None
         errors: dict[str, ErrorCode] = {}
         if request.allow_auto_topic_creation and self._config.auto_create_topics:
-            missing = []
-            async for name in pacer.each(names):
-                if name in catalog.topics or name in INTERNAL_TOPICS:
-                    continue
-                if call.session is None or call.session.may_auto_create(name):
-                    # Clients retry for the topics beyond `AUTO_CREATE_TOPICS_MAX`.
-                    errors[name] = ErrorCode.LEADER_NOT_AVAILABLE
-                    missing.append(name)
-                else:
-                    errors[name] = ErrorCode.TOPIC_AUTHORIZATION_FAILED
-            if missing and call.client_request is not None:
-                call.client_request.is_write = True
-            made = [
-                create_topic(self._node, name, self._config.default_partitions, {})
-                for name in missing[:AUTO_CREATE_TOPICS_MAX]
-            ]
-            errors.update((name, error) for name, (error, _) in zip(missing, await asyncio.gather(*made), strict=False))
-        found: list[Topic | _TopicMetadata] = [
-            catalog.topic_by_id(each) or _TopicMetadata(error_code=ErrorCode.UNKNOWN_TOPIC_ID, topic_id=each)
-            async for each in pacer.each(ids)
-        ]
+            errors = await self._auto_create_topics(names, call)
+        resolved: list[Topic | _TopicMetadata] = []
+        async for topic_id in pacer.each(ids):
+            topic = catalog.topic_by_id(topic_id)
+            resolved.append(topic or _TopicMetadata(error_code=ErrorCode.UNKNOWN_TOPIC_ID, topic_id=topic_id))
         async for name in pacer.each(names):
             error = errors.get(name) or ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             if name_validation_error(name):
                 error = ErrorCode.INVALID_TOPIC_EXCEPTION
-            found.append(catalog.topics.get(name) or _TopicMetadata(error_code=error, name=name))
-        return found
+            resolved.append(catalog.topics.get(name) or _TopicMetadata(error_code=error, name=name))
+        return resolved
+
+    async def _auto_create_topics(self, names: Iterable[str], call: RequestContext) -> dict[str, ErrorCode]:
+        """Creates the topics that do not exist, and returns the error code of each."""
+        errors: dict[str, ErrorCode] = {}
+        missing = []
+        async for name in call.pacer.each(names):
+            if name in self._node.catalog.topics or name in INTERNAL_TOPICS:
+                continue
+            if call.session is None or call.session.may_auto_create(name):
+                # Clients retry for the topics beyond `AUTO_CREATE_TOPICS_MAX`.
+                errors[name] = ErrorCode.LEADER_NOT_AVAILABLE
+                missing.append(name)
+            else:
+                errors[name] = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+        if missing and call.client_request is not None:
+            call.client_request.is_write = True
+        creations = [
+            create_topic(self._node, name, self._config.default_partitions, {})
+            for name in missing[:AUTO_CREATE_TOPICS_MAX]
+        ]
+        outcomes = await asyncio.gather(*creations)
+        for name, (error, _) in zip(missing, outcomes, strict=False):
+            errors[name] = error
+        return errors
 
     def _shard_metadata(self) -> dict[int, _TopicMetadata.Partition]:
+        """Returns the metadata that the partitions of each shard share, by shard number."""
         described = {}
-        gone = self._node.offline_brokers()
+        offline = self._node.offline_brokers()
         for shard in self._node.shards:
             leader = self._node.shard_leader(shard)
             replicas = self._node.shard_replica_ids(shard)
-            in_sync = [broker for broker in self._node.in_sync_replicas(shard) if broker not in gone]
+            in_sync = [broker for broker in self._node.in_sync_replicas(shard) if broker not in offline]
             described[shard.number] = _TopicMetadata.Partition(
                 error_code=ErrorCode.LEADER_NOT_AVAILABLE if leader is None else ErrorCode.NONE,
                 leader_id=-1 if leader is None else leader.id,
@@ -204,10 +225,10 @@ class MetadataApi:
 
     def _live_broker_endpoints(self, call: RequestContext) -> Iterator[tuple[int, str, int, str | None]]:
         """Yields the ID, host, port and rack of each live broker, as advertised for the caller's listener."""
-        gone = self._node.offline_brokers()
+        offline = self._node.offline_brokers()
         for broker in self._node.brokers:
             address = call.advertised_address(broker, self._node.id)
-            if address is not None and broker.id not in gone:
+            if address is not None and broker.id not in offline:
                 yield broker.id, *split_address(address), broker.rack
 
     def _controller_id(self) -> int:
@@ -218,11 +239,12 @@ class MetadataApi:
     async def _partition_metadata(
         self, topic: Topic, numbers: range, leaders: dict[int, _TopicMetadata.Partition], pacer: RequestPacer
     ) -> list[_TopicMetadata.Partition]:
-        partitions = [
-            msgspec.structs.replace(leaders.get(topic.shards[number], _MISSING_SHARD), partition_index=number)
-            async for number in pacer.each(numbers)
-        ]
-        if topic.replication_factor or topic.assignments or len(self._node.numbers()) > REPLICAS_MIN:
+        partitions = []
+        async for number in pacer.each(numbers):
+            shard_metadata = leaders.get(topic.shards[number], _MISSING_SHARD)
+            partitions.append(msgspec.structs.replace(shard_metadata, partition_index=number))
+        has_requested_replicas = topic.replication_factor or topic.assignments
+        if has_requested_replicas or len(self._node.numbers()) > REPLICAS_MIN:
             async for partition in pacer.each(partitions):
                 self._set_reported_replicas(topic, partition)
         return partitions
@@ -231,12 +253,11 @@ class MetadataApi:
         """Limits a partition's reported replicas, ISR and offline replicas to the topic's replication factor."""
         number = partition.partition_index
         in_sync = partition.isr_nodes
-        replicas = reported_replicas(
-            topic, number, replica_set_of(topic, number, partition.replica_nodes), partition.leader_id
-        )
+        replica_set = replica_set_of(topic, number, partition.replica_nodes)
+        replicas = reported_replicas(topic, number, replica_set, partition.leader_id)
         if copying := self._node.copying:
             log = log_name(topic.id, number)
-            in_sync = [each for each in in_sync if log not in copying.get(each, ())]
+            in_sync = [broker for broker in in_sync if log not in copying.get(broker, ())]
         partition.replica_nodes = replicas
         partition.isr_nodes = [broker for broker in replicas if broker in in_sync]
         partition.offline_replicas = [broker for broker in replicas if broker not in in_sync]

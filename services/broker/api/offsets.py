@@ -50,56 +50,57 @@ class OffsetsApi:
     async def list_offsets(self, request: ListOffsetsRequest, call: RequestContext) -> ListOffsetsResponse:
         response = ListOffsetsResponse()
         is_committed = request.isolation_level == READ_COMMITTED
-        async for partition, requested, answer in self._iter_leader_partitions(
+        async for partition, requested, result in self._iter_leader_partitions(
             request.topics, ListOffsetsResponse.Partition, response.topics, call.pacer
         ):
             end = partition.last_stable_offset if is_committed else partition.log.end
-            answer.timestamp, answer.offset = await _offset_for_timestamp(partition, requested.timestamp, end)
-            answer.leader_epoch = partition.leader_epoch_at(answer.offset)
+            result.timestamp, result.offset = await _offset_for_timestamp(partition, requested.timestamp, end)
+            result.leader_epoch = partition.leader_epoch_at(result.offset)
         return response
 
     async def offset_for_leader_epoch(
         self, request: OffsetForLeaderEpochRequest, call: RequestContext
     ) -> OffsetForLeaderEpochResponse:
         response = OffsetForLeaderEpochResponse()
-        kind = OffsetForLeaderEpochResponse.Partition
-        async for partition, requested, answer in self._iter_leader_partitions(
-            request.topics, kind, response.topics, call.pacer
+        result_type = OffsetForLeaderEpochResponse.Partition
+        async for partition, requested, result in self._iter_leader_partitions(
+            request.topics, result_type, response.topics, call.pacer
         ):
-            found = partition.end_offset_for_epoch(requested.leader_epoch)
-            answer.leader_epoch = found.epoch
-            answer.end_offset = found.start
+            epoch_end = partition.end_offset_for_epoch(requested.leader_epoch)
+            result.leader_epoch = epoch_end.epoch
+            result.end_offset = epoch_end.start
         return response
 
     async def delete_records(self, request: DeleteRecordsRequest, call: RequestContext) -> DeleteRecordsResponse:
         response = DeleteRecordsResponse()
-        kind = DeleteRecordsResponse.Partition
-        async for partition, requested, answer in self._iter_leader_partitions(
-            request.topics, kind, response.topics, call.pacer
+        result_type = DeleteRecordsResponse.Partition
+        async for partition, requested, result in self._iter_leader_partitions(
+            request.topics, result_type, response.topics, call.pacer
         ):
             topic = self._node.catalog.topics[response.topics[-1].name]
+            # An offset of -1 selects the end of the log.
             offset = partition.log.end if requested.offset == -1 else requested.offset
             if not TopicSettings.for_topic(topic).deletes:
                 # The records of a compact-only topic are an application's state.
-                answer.error_code = ErrorCode.POLICY_VIOLATION
+                result.error_code = ErrorCode.POLICY_VIOLATION
             elif not 0 <= offset <= partition.log.end:
-                answer.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
+                result.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
             else:
                 shard = self._node.shards[topic.shards[requested.partition_index]]
                 try:
                     await shard.propose(AdvanceLogStart([(*partition.key, offset)]))
                 except ReplicaError as error:
                     code = ErrorCode.NOT_LEADER_OR_FOLLOWER if error.definite else ErrorCode.REQUEST_TIMED_OUT
-                    answer.error_code = code
+                    result.error_code = code
                 else:
-                    answer.low_watermark = partition.log.start
+                    result.low_watermark = partition.log.start
         return response
 
     async def _iter_leader_partitions(
         self,
         topics: list[ByTopic[PartitionRequestT]],
-        kind: type[PartitionResponseT],
-        answers: list[ByTopic[PartitionResponseT]],
+        result_type: type[PartitionResponseT],
+        results: list[ByTopic[PartitionResponseT]],
         pacer: RequestPacer,
     ) -> AsyncIterator[tuple[Partition, PartitionRequestT, PartitionResponseT]]:
         """Yields (partition, request, response) for partitions that this broker leads. Sets errors on the rest."""
@@ -107,28 +108,29 @@ class OffsetsApi:
             (topic.name, each.partition_index) for topic in topics for each in topic.partitions
         )
         async for topic in pacer.each(topics):
-            answers.append(ByTopic(topic.name, []))
+            results.append(ByTopic(topic.name, []))
             async for requested in pacer.each(topic.partitions):
-                answer = kind(partition_index=requested.partition_index)
-                answers[-1].partitions.append(answer)
+                result = result_type(partition_index=requested.partition_index)
+                results[-1].partitions.append(result)
                 epoch = getattr(requested, "current_leader_epoch", -1)
-                found = self._node.get_led_partition(
+                partition_or_error = self._node.get_led_partition(
                     self._node.catalog.topics.get(topic.name), requested.partition_index, epoch
                 )
-                if isinstance(found, ErrorCode):
-                    answer.error_code = found
+                if isinstance(partition_or_error, ErrorCode):
+                    result.error_code = partition_or_error
                 else:
-                    yield found, requested, answer
+                    yield partition_or_error, requested, result
 
 
 async def _offset_for_timestamp(partition: Partition, timestamp: int, end: int) -> tuple[int, int]:
     """Returns the timestamp and offset of the first record at or after `timestamp` and before `end`, or (-1, -1)."""
-    # There is no tiered storage.
-    if timestamp in (LATEST, LATEST_TIERED):
-        return -1, end if timestamp == LATEST else -1
+    if timestamp == LATEST:
+        return -1, end
+    if timestamp == LATEST_TIERED:  # There is no tiered storage.
+        return -1, -1
     if timestamp in (EARLIEST, EARLIEST_LOCAL):
         return -1, partition.log.start
     # Yield: in-memory lookups never block, and a request may contain many timestamps.
     await asyncio.sleep(0)
-    found = await find_by_timestamp(partition.log, timestamp)
-    return found if found[1] < end else (-1, -1)
+    record_timestamp, offset = await find_by_timestamp(partition.log, timestamp)
+    return (record_timestamp, offset) if offset < end else (-1, -1)

@@ -67,14 +67,14 @@ class KafkaPort:
 
     def accept(self) -> asyncio.Protocol:
         """Returns the protocol for a new connection, evicting another connection at the limit."""
-        # asyncio accepts both protocol types; the interface declares only the common one.
         if len(self.connections) >= self._connections_max:
             now_s = asyncio.get_running_loop().time()
             # Evict a connection that has never sent data, or else the one that has been idle longest.
-            longest = next(iter(self.silent_connections), None) or max(
-                self.connections, key=lambda each: each.idle_s(now_s)
-            )
-            longest.evict("too many connections")
+            victim = next(iter(self.silent_connections), None)
+            if victim is None:
+                victim = max(self.connections, key=lambda connection: connection.idle_s(now_s))
+            victim.evict("too many connections")
+        # asyncio accepts both protocol types; the interface declares only the common one.
         return cast("asyncio.Protocol", KafkaConnection(self))
 
     def remove_connection(self, connection: KafkaConnection) -> None:
@@ -86,8 +86,8 @@ class KafkaPort:
         loop = asyncio.get_running_loop()
         now_s = loop.time()
         for connection in tuple(self.connections):
-            partial_bytes, since_s = connection.partial_request_size_and_age(now_s)
-            if partial_bytes and since_s > REQUEST_S_MAX:
+            partial_bytes, age_s = connection.partial_request_size_and_age(now_s)
+            if partial_bytes and age_s > REQUEST_S_MAX:
                 connection.evict("timed out receiving a request")
             elif connection.idle_s(now_s) > self._idle_s_max:
                 connection.abort()
@@ -96,16 +96,18 @@ class KafkaPort:
     def evict_partial_requests(self, held_bytes_max: int) -> None:
         """Closes connections with partial requests, by descending size times age, down to `held_bytes_max`."""
         now_s = asyncio.get_running_loop().time()
-        partial_requests = [
-            (connection.partial_request_size_and_age(now_s), connection) for connection in self.connections
-        ]
-        for (partial_bytes, _), connection in sorted(partial_requests, key=lambda each: -each[0][0] * each[0][1]):
+        partial_requests = {
+            connection: connection.partial_request_size_and_age(now_s) for connection in self.connections
+        }
+        byte_seconds = {connection: size * age_s for connection, (size, age_s) in partial_requests.items()}
+        for connection in sorted(partial_requests, key=byte_seconds.__getitem__, reverse=True):
+            partial_bytes, _ = partial_requests[connection]
             if not partial_bytes or self.held_bytes <= held_bytes_max:
                 return
             connection.evict("too many partial requests")
 
     def drain_connections(self, reason: str) -> None:
-        """Closes each connection after its pending responses. A new one first gets time for its errors."""
+        """Closes each connection after its pending responses. Skips new ones, so that they can receive their errors."""
         now_s = asyncio.get_running_loop().time()
         for connection in tuple(self.connections):
             if now_s - connection.connected_s >= STREAM_IDLE_S_MAX:

@@ -31,7 +31,7 @@ class ProduceApi:
 
     def __init__(self, node: BrokerNode) -> None:
         self._node = node
-        self._admission = BatchValidator()
+        self._validator = BatchValidator()
         self._gaps = SequenceGapTracker()
         self.errors: Counter[int] = Counter()
         """The number of partition batches that failed, by error code."""
@@ -45,7 +45,7 @@ class ProduceApi:
             (topic.name, each.index) for topic in request.topic_data for each in topic.partitions
         )
         response = ProduceResponse()
-        waiting: _PendingAppends = []
+        pending: _PendingAppends = []
         pacer = call.pacer
         if call.client_request is not None:
             call.client_request.may_have_errors = False
@@ -57,25 +57,24 @@ class ProduceApi:
             for partition in topic.partitions:
                 if pacer.should_yield():
                     await asyncio.sleep(0)
-                if len(waiting) == QUEUED_APPENDS_MAX:
-                    await self._await_acks(call, response, waiting, None)
-                    waiting = []
+                if len(pending) == QUEUED_APPENDS_MAX:
+                    await self._await_acks(call, response, pending, None)
+                    pending = []
                 result = _Partition(index=partition.index, base_offset=-1)
                 results.append(result)
                 try:
                     if request.acks not in (-1, 0, 1):
                         raise KafkaApiError(ErrorCode.INVALID_REQUIRED_ACKS, "acks must be 0, 1 or -1 (all)")
                     appended = await self._validate_and_append(topic.name, partition.index, partition.records, call)
-                    waiting.append((result, appended, topic.name, partition.records))
+                    pending.append((result, appended, topic.name, partition.records))
                 except KafkaApiError as error:
                     self._fail(call, result, topic.name, partition.records, error)
-        if request.acks:
-            return (
-                partial(self._await_acks, call, response, waiting, max(request.timeout_ms, 0) / 1000)
-                if waiting
-                else response
-            )
-        return partial(_raise_if_append_failed, response, waiting)
+        if not request.acks:
+            return partial(_raise_if_append_failed, response, pending)
+        if not pending:
+            return response
+        timeout_s = max(request.timeout_ms, 0) / 1000
+        return partial(self._await_acks, call, response, pending, timeout_s)
 
     def reject_batch(
         self, topic: str, partition: ProduceRequest.Partition, code: ErrorCode, call: RequestContext
@@ -92,7 +91,7 @@ class ProduceApi:
         topic, shard = self._find_leader_shard(name, number)
         if reason := self._node.disk_full_reason():
             raise KafkaApiError(ErrorCode.KAFKA_STORAGE_ERROR, reason)
-        batch = await self._admission.validate(records, TopicSettings.for_topic(topic), self._node.now_ms())
+        batch = await self._validator.validate(records, TopicSettings.for_topic(topic), self._node.now_ms())
         # The topic or its leader may have changed during validation.
         topic, shard = self._find_leader_shard(name, number)
         self._gaps.check_order(name, number, batch, shard.partitions.get(topic.id, number))
@@ -108,14 +107,14 @@ class ProduceApi:
         return topic, shard
 
     async def _await_acks(
-        self, call: RequestContext, response: ProduceResponse, waiting: _PendingAppends, timeout_s: float | None
+        self, call: RequestContext, response: ProduceResponse, pending: _PendingAppends, timeout_s: float | None
     ) -> ProduceResponse:
-        await asyncio.wait([each[1] for each in waiting], timeout=timeout_s)
-        for result, future, topic, records in waiting:
-            done = future.result() if future.done() else AppendResult(ErrorCode.REQUEST_TIMED_OUT)
-            result.error_code, result.base_offset, result.log_start_offset, result.log_append_time_ms = done
+        await asyncio.wait([future for _, future, _, _ in pending], timeout=timeout_s)
+        for result, future, topic, records in pending:
+            outcome = future.result() if future.done() else AppendResult(ErrorCode.REQUEST_TIMED_OUT)
+            result.error_code, result.base_offset, result.log_start_offset, result.log_append_time_ms = outcome
             if result.error_code:
-                self._fail(call, result, topic, records, KafkaApiError(done.error))
+                self._fail(call, result, topic, records, KafkaApiError(outcome.error))
         return response
 
     def _fail(
@@ -129,9 +128,10 @@ class ProduceApi:
             call.client_request.may_have_errors = True
 
 
-async def _raise_if_append_failed(response: ProduceResponse, waiting: _PendingAppends) -> None:
+async def _raise_if_append_failed(response: ProduceResponse, pending: _PendingAppends) -> None:
     """Raises UnackedRequestError if an `acks=0` batch failed, so that the producer refreshes its metadata."""
-    for result, future, _, _ in waiting:
-        result.error_code = (await future).error
-    if any(result.error_code for each in response.responses for result in each.partitions):
+    for result, future, _, _ in pending:
+        outcome = await future
+        result.error_code = outcome.error
+    if any(result.error_code for topic in response.responses for result in topic.partitions):
         raise UnackedRequestError(response)

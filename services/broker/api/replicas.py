@@ -55,31 +55,40 @@ class ReplicasApi:
                 TopicPartitions(topic.name, list(range(len(topic.shards))))
                 async for topic in call.pacer.each(list(topics.values()))
             ]
-        shards = {
-            (each.name, index): topic.shards[index]
-            async for each in call.pacer.each(requested)
-            if (topic := topics.get(each.name)) is not None
-            async for index in call.pacer.each(each.partitions)
-            if 0 <= index < len(topic.shards) and topic.shards[index] < len(self._node.shards)
-        }
+        shard_of_partition = await self._find_shards(requested, call.pacer)
         timeout_s = min(max(request.timeout_ms / 1000, 0), ELECTION_S_MAX)
-        numbers = sorted(set(shards.values()))
+        numbers = sorted(set(shard_of_partition.values()))
         elections = [
             self._elect_shard_leader(self._node.shards[number], request.election_type, timeout_s) for number in numbers
         ]
         outcomes = dict(zip(numbers, await asyncio.gather(*elections), strict=True))
         response = ElectLeadersResponse()
-        async for each in call.pacer.each(requested):
-            results = [
-                PartitionOutcome(index, *outcomes.get(shards.get((each.name, index), -1), _UNKNOWN))
-                async for index in call.pacer.each(each.partitions)
-            ]
+        async for topic_partitions in call.pacer.each(requested):
+            name = topic_partitions.name
+            results = []
+            async for index in call.pacer.each(topic_partitions.partitions):
+                shard_number = shard_of_partition.get((name, index))
+                outcome = _UNKNOWN if shard_number is None else outcomes[shard_number]
+                results.append(PartitionOutcome(index, *outcome))
             if request.topic_partitions is None:
                 # A request for all partitions omits those that needed no election.
                 results = [result for result in results if result.error_code != ErrorCode.ELECTION_NOT_NEEDED]
             if results:
-                response.replica_election_results.append(ByTopic(each.name, results))
+                response.replica_election_results.append(ByTopic(name, results))
         return response
+
+    async def _find_shards(self, requested: list[TopicPartitions], pacer: RequestPacer) -> dict[tuple[str, int], int]:
+        """Returns the shard number of each requested partition that exists, by topic name and partition index."""
+        topics = self._node.catalog.topics
+        shard_of_partition = {}
+        async for topic_partitions in pacer.each(requested):
+            topic = topics.get(topic_partitions.name)
+            if topic is None:
+                continue
+            async for index in pacer.each(topic_partitions.partitions):
+                if 0 <= index < len(topic.shards) and topic.shards[index] < len(self._node.shards):
+                    shard_of_partition[topic.name, index] = topic.shards[index]
+        return shard_of_partition
 
     async def _elect_shard_leader(self, shard: Shard, election_type: int, timeout_s: float) -> ErrorAndMessage:
         if election_type != PREFERRED_ELECTION:
@@ -106,13 +115,14 @@ class ReplicasApi:
         wanted = await _partitions_by_topic(request.topics, call.pacer)
         result = DescribeLogDirsResponse.Result(log_dir=self._data_dir)
         topics = self._node.catalog.topics
-        found = list(topics.values()) if wanted is None else [topics[name] for name in wanted if name in topics]
-        async for topic in call.pacer.each(found):
+        selected = list(topics.values()) if wanted is None else [topics[name] for name in wanted if name in topics]
+        async for topic in call.pacer.each(selected):
             described: list[DescribeLogDirsResponse.Result.Partition] = []
             result.topics.append(ByTopic(topic.name, described))
-            async for index, number in call.pacer.each(enumerate(topic.shards)):
-                if (wanted is None or index in wanted[topic.name]) and number < len(self._node.shards):
-                    size = self._node.shards[number].partitions.size_bytes(topic.id, index)
+            async for index, shard_number in call.pacer.each(enumerate(topic.shards)):
+                is_requested = wanted is None or index in wanted[topic.name]
+                if is_requested and shard_number < len(self._node.shards):
+                    size = self._node.shards[shard_number].partitions.size_bytes(topic.id, index)
                     described.append(result.Partition(partition_index=index, partition_size=size))
         return DescribeLogDirsResponse(results=[result])
 
@@ -121,24 +131,28 @@ class ReplicasApi:
     ) -> AlterPartitionReassignmentsResponse:
         """Reassigns partition replicas, and responds once the change is committed, before the data is copied."""
         await self._node.refresh_catalog()
-        is_cancelled = any(each.replicas is None for requested in request.topics for each in requested.partitions)
-        copying = await self._copying() if is_cancelled else {}
+        # An entry without replicas cancels the partition's reassignment.
+        has_cancellation = any(entry.replicas is None for topic in request.topics for entry in topic.partitions)
+        copying = await self._copying() if has_cancellation else {}
         response = AlterPartitionReassignmentsResponse()
         changes = CatalogChanges()
         async for requested in call.pacer.each(request.topics):
             topic = self._node.catalog.topics.get(requested.name)
-            wanted: dict[int, list[int]] = {}
+            assignments: dict[int, list[int]] = {}
             results = []
-            async for each in call.pacer.each(requested.partitions):
+            async for entry in call.pacer.each(requested.partitions):
+                index = entry.partition_index
                 outcome = _UNKNOWN
-                if topic is not None and 0 <= each.partition_index < len(topic.shards):
-                    outcome = self._validate_reassignment(topic, each, copying, request.allow_replication_factor_change)
+                if topic is not None and 0 <= index < len(topic.shards):
+                    outcome = self._validate_reassignment(
+                        topic, entry, copying, request.allow_replication_factor_change
+                    )
                     if outcome == SUCCESS:
-                        before = topic.earlier.get(each.partition_index, [])
-                        wanted[each.partition_index] = before if each.replicas is None else each.replicas
-                results.append(PartitionOutcome(each.partition_index, *outcome))
-            if topic is not None and wanted:
-                outcome = await changes.run(self._node.propose_catalog_change, AssignReplicas(topic.id, wanted))
+                        previous_replicas = topic.earlier.get(index, [])
+                        assignments[index] = previous_replicas if entry.replicas is None else entry.replicas
+                results.append(PartitionOutcome(index, *outcome))
+            if topic is not None and assignments:
+                outcome = await changes.run(self._node.propose_catalog_change, AssignReplicas(topic.id, assignments))
                 for result in results:
                     if not result.error_code:
                         result.error_code, result.error_message = outcome
@@ -158,16 +172,15 @@ class ReplicasApi:
             return ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, "No reassignment is in progress for this partition."
         if reason := assignment_validation_error(requested.replicas, self._node.numbers().values()):
             return ErrorCode.INVALID_REPLICA_ASSIGNMENT, reason
-        present = len(self._reported_replicas(topic, requested.partition_index))
-        if len(requested.replicas) != present and not may_change_count:
-            return ErrorCode.INVALID_REPLICATION_FACTOR, f"The partition has {present} replicas."
+        replica_count = len(self._reported_replicas(topic, requested.partition_index))
+        if len(requested.replicas) != replica_count and not may_change_count:
+            return ErrorCode.INVALID_REPLICATION_FACTOR, f"The partition has {replica_count} replicas."
         return SUCCESS
 
     def _reported_replicas(self, topic: Topic, number: int) -> list[int]:
         leader = self._node.shard_leader(self._node.shards[topic.shards[number]])
-        return reported_replicas(
-            topic, number, self._node.assigned_replicas(topic, number), leader.id if leader is not None else -1
-        )
+        leader_id = leader.id if leader is not None else -1
+        return reported_replicas(topic, number, self._node.assigned_replicas(topic, number), leader_id)
 
     def _replicas_still_copying(self, topic: Topic, number: int, copying: Mapping[int, Collection[str]]) -> list[int]:
         log = log_name(topic.id, number)
@@ -190,8 +203,8 @@ class ReplicasApi:
                 if not adding or not is_requested:
                     continue
                 replicas = self._reported_replicas(topic, number)
-                before = topic.earlier.get(number, [])
-                removing = [broker for broker in before if broker not in explicit_assignment(topic, number)]
+                previous_replicas = topic.earlier.get(number, [])
+                removing = [broker for broker in previous_replicas if broker not in explicit_assignment(topic, number)]
                 described.append(response.Partition(number, [*replicas, *removing], adding, removing))
             if described:
                 response.topics.append(ByTopic(topic.name, described))
@@ -200,4 +213,6 @@ class ReplicasApi:
 
 async def _partitions_by_topic(topics: list[TopicPartitions] | None, pacer: RequestPacer) -> dict[str, set[int]] | None:
     """Returns the requested partitions, or None for a request for all partitions."""
-    return None if topics is None else {each.name: set(each.partitions) async for each in pacer.each(topics)}
+    if topics is None:
+        return None
+    return {topic.name: set(topic.partitions) async for topic in pacer.each(topics)}

@@ -30,6 +30,9 @@ from services.broker.wire.messages.cluster import (
 CREATE_BATCH_SIZE = 100
 """Number of topics that are created concurrently, so that they share one fsync."""
 
+_UNSPECIFIED = -1
+"""The partition count or replication factor of a request that does not specify one."""
+
 _Config = CreateTopicsResponse.Topic.Config
 _DEFAULT_CONFIGS = [
     _Config(name=name, value=definition.default, config_source=ConfigSource.DEFAULT)
@@ -49,23 +52,21 @@ class TopicsApi:
         await self._node.refresh_catalog()
         response = CreateTopicsResponse()
         changes = CatalogChanges()
-        named: Counter[str] = Counter()
+        name_counts: Counter[str] = Counter()
         async for topic in call.pacer.each(request.topics):
-            named[topic.name] += 1
-        once = [requested async for requested in call.pacer.each(request.topics) if named[requested.name] == 1]
-        for start in range(0, len(once), CREATE_BATCH_SIZE):
-            together = once[start : start + CREATE_BATCH_SIZE]
-            response.topics += await asyncio.gather(
-                *[
-                    self._create_topic(requested, call.pacer, changes, validate_only=request.validate_only)
-                    for requested in together
-                ]
-            )
+            name_counts[topic.name] += 1
+        unique = [requested async for requested in call.pacer.each(request.topics) if name_counts[requested.name] == 1]
+        for start in range(0, len(unique), CREATE_BATCH_SIZE):
+            creations = [
+                self._create_topic(requested, call.pacer, changes, validate_only=request.validate_only)
+                for requested in unique[start : start + CREATE_BATCH_SIZE]
+            ]
+            response.topics += await asyncio.gather(*creations)
         error = ErrorCode.INVALID_REQUEST
         reason = "The request names this topic more than once."
-        response.topics += [
-            response.Topic(name, NO_UUID, error, reason) async for name in call.pacer.each(named) if named[name] > 1
-        ]
+        async for name in call.pacer.each(name_counts):
+            if name_counts[name] > 1:
+                response.topics.append(response.Topic(name, NO_UUID, error, reason))
         return response
 
     async def _create_topic(
@@ -79,8 +80,9 @@ class TopicsApi:
         if not error:
             if requested.assignments:
                 partitions = len(requested.assignments)
-            elif partitions == -1:
+            elif partitions == _UNSPECIFIED:
                 partitions = self._config.default_partitions
+            assignments = sorted(requested.assignments, key=lambda assignment: assignment.partition_index)
             error, reason = await changes.run(
                 create_topic,
                 self._node,
@@ -88,53 +90,52 @@ class TopicsApi:
                 partitions,
                 configs,
                 replication_factor=max(requested.replication_factor, 0),
-                assignments=[
-                    each.broker_ids for each in sorted(requested.assignments, key=lambda each: each.partition_index)
-                ],
+                assignments=[assignment.broker_ids for assignment in assignments],
                 validate_only=validate_only,
             )
-        answer = CreateTopicsResponse.Topic(name=requested.name, error_code=error, error_message=reason)
+        result = CreateTopicsResponse.Topic(name=requested.name, error_code=error, error_message=reason)
         if error:
-            return answer
+            return result
         topic = self._node.catalog.topics.get(requested.name)
-        answer.topic_id = topic.id if topic is not None else NO_UUID
-        answer.num_partitions = partitions
+        result.topic_id = topic.id if topic is not None else NO_UUID
+        result.num_partitions = partitions
         if requested.assignments:
-            answer.replication_factor = len(requested.assignments[0].broker_ids)
+            result.replication_factor = len(requested.assignments[0].broker_ids)
         elif requested.replication_factor > 0:
-            answer.replication_factor = requested.replication_factor
+            result.replication_factor = requested.replication_factor
         else:
-            answer.replication_factor = min(REPLICAS_MIN, len(self._node.numbers()))
-        answer.configs = _DEFAULT_CONFIGS
+            result.replication_factor = min(REPLICAS_MIN, len(self._node.numbers()))
+        result.configs = _DEFAULT_CONFIGS
         if configs:
-            answer.configs = [
-                _Config(name=each.name, value=configs[each.name], config_source=ConfigSource.TOPIC)
-                if each.name in configs
-                else each
-                for each in _DEFAULT_CONFIGS
-            ]
-        return answer
+            result.configs = []
+            for config in _DEFAULT_CONFIGS:
+                if config.name in configs:
+                    override = _Config(name=config.name, value=configs[config.name], config_source=ConfigSource.TOPIC)
+                    result.configs.append(override)
+                else:
+                    result.configs.append(config)
+        return result
 
     async def _validate_replicas(self, requested: CreateTopicsRequest.Topic, pacer: RequestPacer) -> ErrorAndMessage:
         """Validates the requested replicas. A topic may get more replicas than requested, but never fewer."""
         brokers = len(self._node.numbers())
         if not requested.assignments:
-            if requested.replication_factor == -1 or 1 <= requested.replication_factor <= brokers:
+            if requested.replication_factor == _UNSPECIFIED or 1 <= requested.replication_factor <= brokers:
                 return SUCCESS
             reason = f"Replication factor {requested.replication_factor} is invalid: there are {brokers} brokers."
             return ErrorCode.INVALID_REPLICATION_FACTOR, reason
-        if requested.num_partitions != -1 or requested.replication_factor != -1:
+        if requested.num_partitions != _UNSPECIFIED or requested.replication_factor != _UNSPECIFIED:
             reason = "With assignments, the numbers of partitions and replicas must be -1."
             return ErrorCode.INVALID_REQUEST, reason
-        numbers = {each.partition_index async for each in pacer.each(requested.assignments)}
+        numbers = {assignment.partition_index async for assignment in pacer.each(requested.assignments)}
         if not numbers.issuperset(range(len(requested.assignments))):
             return ErrorCode.INVALID_REPLICA_ASSIGNMENT, "Each partition from 0 on must be assigned once."
-        return await self._validate_assignments([each.broker_ids for each in requested.assignments], pacer)
+        return await self._validate_assignments([assignment.broker_ids for assignment in requested.assignments], pacer)
 
     async def _validate_assignments(self, assignments: list[list[int]], pacer: RequestPacer) -> ErrorAndMessage:
-        known = list(self._node.numbers().values())
+        known_brokers = list(self._node.numbers().values())
         async for brokers in pacer.each(assignments):
-            if reason := assignment_validation_error(brokers, known):
+            if reason := assignment_validation_error(brokers, known_brokers):
                 return ErrorCode.INVALID_REPLICA_ASSIGNMENT, reason
         return SUCCESS
 
@@ -157,19 +158,26 @@ class TopicsApi:
         topic = self._node.catalog.topics.get(requested.name)
         if topic is None:
             return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ERROR_MESSAGES[ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
-        present = len(topic.shards)
-        if requested.count <= present:
-            return ErrorCode.INVALID_PARTITIONS, f"The topic has {present} partitions; the count can only increase."
+        current_count = len(topic.shards)
+        if requested.count <= current_count:
+            return (
+                ErrorCode.INVALID_PARTITIONS,
+                f"The topic has {current_count} partitions; the count can only increase.",
+            )
         if requested.assignments is not None:
-            if len(requested.assignments) != requested.count - present:
-                reason = f"{requested.count - present} new partitions, and {len(requested.assignments)} assignments."
+            if len(requested.assignments) != requested.count - current_count:
+                reason = (
+                    f"{requested.count - current_count} new partitions, and {len(requested.assignments)} assignments."
+                )
                 return ErrorCode.INVALID_REPLICA_ASSIGNMENT, reason
-            refusal = await self._validate_assignments([each.broker_ids for each in requested.assignments], pacer)
-            if refusal != SUCCESS:
-                return refusal
+            outcome = await self._validate_assignments(
+                [assignment.broker_ids for assignment in requested.assignments], pacer
+            )
+            if outcome != SUCCESS:
+                return outcome
         if validate_only:
             return SUCCESS
-        assignments = [each.broker_ids for each in requested.assignments or ()]
+        assignments = [assignment.broker_ids for assignment in requested.assignments or ()]
         command = AddPartitions(requested.name, requested.count, len(self._node.shards), assignments)
         return await self._node.propose_catalog_change(command)
 
@@ -180,20 +188,20 @@ class TopicsApi:
         requested = request.topics or [
             DeleteTopicsRequest.Topic(name=name) async for name in call.pacer.each(request.topic_names)
         ]
-        async for each in call.pacer.each(requested):
-            answer = response.Response(name=each.name, topic_id=each.topic_id)
-            response.responses.append(answer)
-            if each.name is None:
-                topic = self._node.catalog.topic_by_id(each.topic_id)
+        async for entry in call.pacer.each(requested):
+            result = response.Response(name=entry.name, topic_id=entry.topic_id)
+            response.responses.append(result)
+            if entry.name is None:
+                topic = self._node.catalog.topic_by_id(entry.topic_id)
                 missing = ErrorCode.UNKNOWN_TOPIC_ID
             else:
-                topic = self._node.catalog.topics.get(each.name)
+                topic = self._node.catalog.topics.get(entry.name)
                 missing = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-            answer.error_code = missing
-            answer.error_message = ERROR_MESSAGES[missing]
+            result.error_code = missing
+            result.error_message = ERROR_MESSAGES[missing]
             if topic is not None:
-                answer.name = topic.name
-                answer.topic_id = topic.id
+                result.name = topic.name
+                result.topic_id = topic.id
                 outcome = await changes.run(self._node.propose_catalog_change, DeleteTopic(topic.name, topic.id))
-                answer.error_code, answer.error_message = outcome
+                result.error_code, result.error_message = outcome
         return response

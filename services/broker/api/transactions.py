@@ -63,13 +63,11 @@ class TransactionsApi:
     ) -> AddPartitionsToTxnResponse:
         """Handles AddPartitionsToTxn. Producers send one transaction (up to version 3); Kafka brokers send many."""
         if call.version >= 4:
-            result = AddPartitionsToTxnResponse.ResultsByTransaction
-            return AddPartitionsToTxnResponse(
-                results_by_transaction=[
-                    result(each.transactional_id, await self._add_partitions(each, call.version, call.pacer))
-                    async for each in call.pacer.each(request.transactions)
-                ]
-            )
+            results = []
+            async for transaction in call.pacer.each(request.transactions):
+                errors = await self._add_partitions(transaction, call.version, call.pacer)
+                results.append(AddPartitionsToTxnResponse.ResultsByTransaction(transaction.transactional_id, errors))
+            return AddPartitionsToTxnResponse(results_by_transaction=results)
         transaction = _Transaction(
             request.v3_and_below_transactional_id,
             request.v3_and_below_producer_id,
@@ -85,34 +83,42 @@ class TransactionsApi:
         name = request.transactional_id
         producer = ProducerEpoch(request.producer_id, request.producer_epoch)
         requested = {
-            (each.name, number): None
-            async for each in pacer.each(request.topics)
-            async for number in pacer.each(each.partitions)
+            (topic.name, number): None
+            async for topic in pacer.each(request.topics)
+            async for number in pacer.each(topic.partitions)
         }
         await self._node.refresh_catalog_if_unknown(requested)
-        found = {
-            key: location
-            async for key in pacer.each(requested)
-            if (location := self._locate_partition(*key)) is not None
-        }
-        if len(found) < len(requested):
-            unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-            others = ErrorCode.OPERATION_NOT_ATTEMPTED
-            return await pacer.partition_errors(request.topics, lambda *key: others if key in found else unknown)
+        locations: dict[tuple[str, int], tuple[PartitionKey, int]] = {}
+        async for topic_name, number in pacer.each(requested):
+            location = self._locate_partition(topic_name, number)
+            if location is not None:
+                locations[topic_name, number] = location
+        if len(locations) < len(requested):
+
+            def lookup_error(topic: str, number: int) -> ErrorCode:
+                exists = (topic, number) in locations
+                return ErrorCode.OPERATION_NOT_ATTEMPTED if exists else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+
+            return await pacer.partition_errors(request.topics, lookup_error)
         if request.verify_only:
             record = self._coordinator.get_state(name)
             error = self._coordinator_error(name) or check_producer(record, producer)
-            has = record.partitions if record is not None else {}
-            missing = ErrorCode.TRANSACTION_ABORTABLE if version >= 5 else ErrorCode.INVALID_TXN_STATE
-            return await pacer.partition_errors(
-                request.topics, lambda *key: error or (error if found[key][0] in has else missing)
-            )
-        answer = await self._call_coordinator(
+            added_partitions = record.partitions if record is not None else {}
+            not_added = ErrorCode.TRANSACTION_ABORTABLE if version >= 5 else ErrorCode.INVALID_TXN_STATE
+
+            def verification_error(topic: str, number: int) -> ErrorCode:
+                if error:
+                    return error
+                partition_key, _ = locations[topic, number]
+                return ErrorCode.NONE if partition_key in added_partitions else not_added
+
+            return await pacer.partition_errors(request.topics, verification_error)
+        result = await self._call_coordinator(
             name,
-            lambda: self._coordinator.add_partitions(name, producer, dict(found.values())),
+            lambda: self._coordinator.add_partitions(name, producer, dict(locations.values())),
             can_tell_fenced=version >= 2,
         )
-        return await pacer.partition_errors(request.topics, lambda *_: answer.error)
+        return await pacer.partition_errors(request.topics, lambda *_: result.error)
 
     def _locate_partition(self, name: str, number: int) -> tuple[PartitionKey, int] | None:
         """Returns a partition's key and shard number, or None if it does not exist."""
@@ -126,12 +132,12 @@ class TransactionsApi:
     ) -> AddOffsetsToTxnResponse:
         name = request.transactional_id
         producer = ProducerEpoch(request.producer_id, request.producer_epoch)
-        answer = await self._call_coordinator(
+        result = await self._call_coordinator(
             name,
             lambda: self._coordinator.add_group(name, producer, request.group_id),
             can_tell_fenced=call.version >= 2,
         )
-        return AddOffsetsToTxnResponse(error_code=answer.error)
+        return AddOffsetsToTxnResponse(error_code=result.error)
 
     async def end_transaction(self, request: EndTxnRequest, call: RequestContext) -> EndTxnResponse:
         """Handles EndTxn. From version 5, the producer continues in a new epoch (KIP-890)."""
@@ -189,15 +195,15 @@ class TransactionsApi:
         self, request: DescribeProducersRequest, call: RequestContext
     ) -> DescribeProducersResponse:
         await self._node.refresh_catalog_if_unknown(
-            (each.name, number) for each in request.topics for number in each.partitions
+            (topic.name, number) for topic in request.topics for number in topic.partitions
         )
         response = DescribeProducersResponse()
-        distinct = {each.name: each async for each in call.pacer.each(request.topics)}
-        async for each in call.pacer.each(distinct.values()):
+        distinct = {topic.name: topic async for topic in call.pacer.each(request.topics)}
+        async for topic in call.pacer.each(distinct.values()):
             partitions: list[_Producers] = []
-            response.topics.append(ByTopic(each.name, partitions))
-            for number in dict.fromkeys(each.partitions):
-                partition = self._describe_producers(each.name, number)
+            response.topics.append(ByTopic(topic.name, partitions))
+            for number in dict.fromkeys(topic.partitions):
+                partition = self._describe_producers(topic.name, number)
                 partitions.append(partition)
                 await call.pacer.count(1 + len(partition.active_producers))
         return response
@@ -207,20 +213,18 @@ class TransactionsApi:
         if isinstance(partition, ErrorCode):
             return _Producers(number, partition)
         producers = partition.producers
-        return _Producers(
-            number,
-            active_producers=[
-                _Producers.ActiveProducer(
-                    producer_id,
-                    each.epoch,
-                    each.batches[-1].last_sequence if each.batches else -1,
-                    each.seen_ms,
-                    -1,
-                    producers.transactions.get(producer_id, -1),
-                )
-                for producer_id, each in producers.known.items()
-            ],
-        )
+        active_producers = [
+            _Producers.ActiveProducer(
+                producer_id=producer_id,
+                producer_epoch=producer.epoch,
+                last_sequence=producer.batches[-1].last_sequence if producer.batches else -1,
+                last_timestamp=producer.seen_ms,
+                coordinator_epoch=-1,
+                current_txn_start_offset=producers.transactions.get(producer_id, -1),
+            )
+            for producer_id, producer in producers.known.items()
+        ]
+        return _Producers(number, active_producers=active_producers)
 
     async def describe(
         self, request: DescribeTransactionsRequest, call: RequestContext
@@ -237,9 +241,14 @@ class TransactionsApi:
         record = self._coordinator.get_state(name)
         if error or record is None:
             return _Description(error or ErrorCode.TRANSACTIONAL_ID_NOT_FOUND, name)
-        topics: dict[bytes, list[int]] = {}
+        partitions_by_topic_id: dict[bytes, list[int]] = {}
         for topic_id, number in record.partitions:
-            topics.setdefault(topic_id, []).append(number)
+            partitions_by_topic_id.setdefault(topic_id, []).append(number)
+        topics = []
+        for topic_id, numbers in partitions_by_topic_id.items():
+            topic = self._node.catalog.topic_by_id(topic_id)
+            if topic is not None:
+                topics.append(TopicPartitions(topic.name, numbers))
         return _Description(
             ErrorCode.NONE,
             name,
@@ -247,11 +256,7 @@ class TransactionsApi:
             record.timeout_ms,
             self._coordinator.transaction_start_ms(name),
             *record.producer,
-            [
-                TopicPartitions(topic.name, numbers)
-                for topic_id, numbers in topics.items()
-                if (topic := self._node.catalog.topic_by_id(topic_id)) is not None
-            ],
+            topics,
         )
 
     async def list_transactions(
@@ -260,26 +265,25 @@ class TransactionsApi:
         known = {status.value for status in TransactionStatus}
         states = known.intersection(request.state_filters)
         unknown_states = [name async for name in call.pacer.each(request.state_filters) if name not in known]
-        producer_ids = {each async for each in call.pacer.each(request.producer_id_filters)}
+        producer_ids = {producer_id async for producer_id in call.pacer.each(request.producer_id_filters)}
         # Flink aborts the transactions of a failed job from this list, so a new leader must not omit any.
         if any(shard.leadership.is_self and not shard.is_active_leader for shard in self._node.shards):
             return ListTransactionsResponse(error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
         now_ms = self._node.now_ms()
-        return ListTransactionsResponse(
-            unknown_state_filters=unknown_states,
-            transaction_states=[
-                ListTransactionsResponse.TransactionState(name, record.producer.id, record.status)
-                async for name, record in call.pacer.each(
-                    dict(self._coordinator.coordinated_transactional_ids()).items()
-                )
-                if (not request.state_filters or record.status in states)
-                and (not producer_ids or record.producer.id in producer_ids)
-                and (
-                    request.duration_filter < 0
-                    or 0 <= self._coordinator.transaction_start_ms(name) < now_ms - request.duration_filter
-                )
-            ],
-        )
+        records = dict(self._coordinator.coordinated_transactional_ids())
+        transactions = []
+        async for name, record in call.pacer.each(records.items()):
+            if request.state_filters and record.status not in states:
+                continue
+            if producer_ids and record.producer.id not in producer_ids:
+                continue
+            if request.duration_filter >= 0:
+                start_ms = self._coordinator.transaction_start_ms(name)
+                has_run_longer = 0 <= start_ms < now_ms - request.duration_filter
+                if not has_run_longer:
+                    continue
+            transactions.append(ListTransactionsResponse.TransactionState(name, record.producer.id, record.status))
+        return ListTransactionsResponse(unknown_state_filters=unknown_states, transaction_states=transactions)
 
     def _coordinator_error(self, name: str) -> ErrorCode:
         """Returns NONE if this broker can coordinate the transactional ID `name`, or else the error code."""
@@ -291,17 +295,20 @@ class TransactionsApi:
         return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if shard.leadership.is_self else ErrorCode.NOT_COORDINATOR
 
     async def _call_coordinator(
-        self, name: str | None, ask: Callable[[], Awaitable[TransactionCommandResult]], *, can_tell_fenced: bool
+        self, name: str | None, operation: Callable[[], Awaitable[TransactionCommandResult]], *, can_tell_fenced: bool
     ) -> TransactionCommandResult:
-        """Calls the coordinator. Replication failures become errors that make clients retry at the current leader."""
+        """Calls the coordinator. Replication failures become errors that make clients retry at the current leader.
+
+        `can_tell_fenced` is whether the request's version supports the error code PRODUCER_FENCED.
+        """
         error = ErrorCode.NONE if name is None else self._coordinator_error(name)
         if error:
             return TransactionCommandResult(error)
         try:
-            answer = await ask()
+            result = await operation()
         except ReplicaError:
             return TransactionCommandResult(ErrorCode.COORDINATOR_NOT_AVAILABLE)
-        if answer.error is ErrorCode.PRODUCER_FENCED and not can_tell_fenced:
+        if result.error is ErrorCode.PRODUCER_FENCED and not can_tell_fenced:
             # Older clients know fencing by this code.
             return TransactionCommandResult(ErrorCode.INVALID_PRODUCER_EPOCH)
-        return answer
+        return result

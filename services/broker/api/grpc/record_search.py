@@ -51,9 +51,13 @@ WINDOW_BYTES_MAX = 1 << 20
 SKIPPED_RECORDS_MAX = 25_000
 """The records of a batch that are skipped without yielding."""
 RECORD_US = 3
+"""The estimated time to examine a record, a header or a batch."""
 RESULT_US = 50
+"""The estimated time to convert a matching record."""
 READ_US = 100
-"""The estimated times to examine a record, header or batch, to convert a record, and to start a read."""
+"""The estimated time to start a read."""
+_SCANNED_BYTES_PER_US = 100
+_SKIPPED_RECORDS_PER_US = 5
 _TIMESTAMP_MS_MAX = (1 << 63) - 1
 _COMMIT_MARKER_KEY = b"\0\0\0\1"
 _COMPRESSION_NAMES = {codec.value: codec.name.lower() for codec in Compression}
@@ -64,33 +68,35 @@ _Batch = tuple[BatchHeader, memoryview]
 class _Matcher:
     """Finds and converts the matching records of batches."""
 
-    def __init__(self, request: pb.SearchRecordsRequest, unpacker: BatchDecompressor, excerpt_bytes: int) -> None:
+    def __init__(self, request: pb.SearchRecordsRequest, decompressor: BatchDecompressor, excerpt_bytes: int) -> None:
         self._key = request.key_contains
         self._value = request.value_contains
         self._header = request.header_contains
-        self._required = {self._key, self._value, max(self._header.split(b"="), key=len)} - {b""}
+        longest_header_part = max(self._header.split(b"="), key=len)
+        self._required = {self._key, self._value, longest_header_part} - {b""}
         """The byte strings that a batch must contain. Most batches of a search are rejected without being parsed."""
         is_backward_seek = request.newest_first and request.HasField("timestamp_ms")
         self._timestamp_ms_max = request.timestamp_ms if is_backward_seek else None
-        self._unpacker = unpacker
+        self._decompressor = decompressor
         self._excerpt_bytes = excerpt_bytes
         self.yielder = CooperativeYielder()
-        self._until_s = asyncio.get_running_loop().time() + SEARCH_S
+        self._deadline_s = asyncio.get_running_loop().time() + SEARCH_S
 
     @property
     def is_overdue(self) -> bool:
-        return asyncio.get_running_loop().time() >= self._until_s
+        return asyncio.get_running_loop().time() >= self._deadline_s
 
     def extend_deadline(self, remaining_s_min: float) -> None:
-        self._until_s = max(self._until_s, asyncio.get_running_loop().time() + remaining_s_min)
+        self._deadline_s = max(self._deadline_s, asyncio.get_running_loop().time() + remaining_s_min)
 
     async def find(
         self, partition: Partition, header: BatchHeader, batch: memoryview, offsets: range
     ) -> AsyncGenerator[pb.StoredRecord, None]:
         """Yields the matches of a batch that are at `offsets`. Raises GrpcStatusError."""
+        _, partition_index = partition.key
         try:
-            payload = await self._unpacker.decompress(header.compression, verified_record_bytes(batch, header))
-            await self.yielder.record_work(RECORD_US + len(payload) // 100)
+            payload = await self._decompressor.decompress(header.compression, verified_record_bytes(batch, header))
+            await self.yielder.record_work(RECORD_US + len(payload) // _SCANNED_BYTES_PER_US)
             if not all(text in payload for text in self._required):
                 return
             payload, remaining = await self._skip_to(offsets.start, header, payload)
@@ -105,7 +111,7 @@ class _Matcher:
                     cost_us += RECORD_US * len(headers)
                     if not self._header or any_header_contains(headers, self._header):
                         cost_us += RESULT_US
-                        record = self._convert(partition.key[1], header, payload, span, transaction)
+                        record = self._convert(partition_index, header, payload, span, transaction)
                         record.headers.extend(header_excerpts(headers, self._excerpt_bytes))
                         record.header_count = len(headers)
                         record.error = problem
@@ -119,7 +125,7 @@ class _Matcher:
             if last in offsets:
                 message = f"cannot decode offsets {header.base_offset} to {last}: {error}"
                 yield pb.StoredRecord(
-                    partition=partition.key[1], offset=last, timestamp_ms=header.max_timestamp, error=message
+                    partition=partition_index, offset=last, timestamp_ms=header.max_timestamp, error=message
                 )
 
     async def _skip_to(self, offset: int, header: BatchHeader, payload: bytes) -> tuple[bytes, int]:
@@ -131,14 +137,16 @@ class _Matcher:
         for done in range(0, skipped, SKIPPED_RECORDS_MAX):
             count = min(SKIPPED_RECORDS_MAX, skipped - done)
             position = skip_records(payload, position, count)
-            await self.yielder.record_work(count // 5)
+            await self.yielder.record_work(count // _SKIPPED_RECORDS_PER_US)
         return payload[position:], header.record_count - skipped
 
     def _matches_without_headers(self, header: BatchHeader, payload: bytes, span: RecordSpan) -> bool:
         if self._timestamp_ms_max is not None and record_timestamp(header, span) > self._timestamp_ms_max:
             return False
+        if self._key not in (span.key or b""):
+            return False
         value_end = span.value_start + max(0, span.value_bytes)
-        return self._key in (span.key or b"") and payload.find(self._value, span.value_start, value_end) >= 0
+        return payload.find(self._value, span.value_start, value_end) >= 0
 
     def _convert(
         self, number: int, header: BatchHeader, payload: bytes, span: RecordSpan, transaction: str
@@ -193,7 +201,7 @@ class _PartitionReader:
         *,
         newest_first: bool,
     ) -> None:
-        self.number = partition.key[1]
+        _, self.number = partition.key
         self.unread = offsets
         self.matches: deque[pb.StoredRecord] = deque()
         """The matches before `unread`, in the order of the search."""
@@ -289,12 +297,12 @@ class _PartitionReader:
         batches = list[_Batch]()
         size = 0
         while position < end:
-            more = await self._read_batches(range(position, end), yielder)
-            if not more:
+            next_batches = await self._read_batches(range(position, end), yielder)
+            if not next_batches:
                 break
-            batches += more
-            size += sum(len(batch) for _, batch in more)
-            last_header, _ = more[-1]
+            batches += next_batches
+            size += sum(len(batch) for _, batch in next_batches)
+            last_header, _ = next_batches[-1]
             position = _end_offset(last_header)
             if size > WINDOW_BYTES_MAX and position < end:
                 # These records are larger than the average, so start again with a shorter window.
@@ -339,9 +347,12 @@ async def search_records(
     await _catch_up(node, topic)
     ranges = await _find_ranges(node, topic, request, response)
     limit, excerpt_bytes = response_limits(request)
-    share_bytes = max(BUFFERED_RECORD_BYTES_MIN, BUFFERED_BYTES_MAX // max(1, len(ranges)))
-    capacity = 1 + limit // max(1, len(ranges))
-    capacity_max = max(1, min(limit, share_bytes // max(excerpt_bytes, BUFFERED_RECORD_BYTES_MIN)))
+    # The partitions share the buffer and the limit equally. Capacities are numbers of buffered matches.
+    partition_count = max(1, len(ranges))
+    share_bytes = max(BUFFERED_RECORD_BYTES_MIN, BUFFERED_BYTES_MAX // partition_count)
+    capacity = 1 + limit // partition_count
+    records_per_share = share_bytes // max(excerpt_bytes, BUFFERED_RECORD_BYTES_MIN)
+    capacity_max = max(1, min(limit, records_per_share))
     read_bytes = min(READ_BYTES, max(READ_BYTES_MIN, share_bytes))
     readers = {}
     for partition, offsets in ranges:
@@ -362,7 +373,8 @@ async def search_records(
 
 async def _catch_up(node: BrokerNode, topic: Topic) -> None:
     """Waits until this broker has the acknowledged records. Without a leader, it serves the records that it has."""
-    shards = [node.shards[number] for number in set(topic.shards) if node.shards[number].leadership.leader]
+    topic_shards = [node.shards[number] for number in set(topic.shards)]
+    shards = [shard for shard in topic_shards if shard.leadership.leader]
     with suppress(ReplicaError):
         await asyncio.gather(*(shard.replica.read_barrier(timeout_s=CATALOG_REFRESH_TIMEOUT_S) for shard in shards))
 
@@ -373,7 +385,8 @@ async def _find_ranges(
     """Returns the partitions that have offsets to examine. Sets `end_offsets` and the initial `positions`."""
     ranges = []
     yielder = CooperativeYielder()
-    for number in dict.fromkeys(request.partitions) or range(len(topic.shards)):
+    requested_partitions = dict.fromkeys(request.partitions) or range(len(topic.shards))
+    for number in requested_partitions:
         if number >= len(topic.shards):
             raise GrpcStatusError(StatusCode.NOT_FOUND, f"{topic.name} has no partition {number}")
         await yielder.record_work(RESULT_US)
@@ -384,7 +397,8 @@ async def _find_ranges(
         start = max(partition.log.start, request.start_offsets.get(number, 0))
         end = partition.log.end
         response.end_offsets[number] = max(start, end)
-        if (position := await _first_position(partition, request)) is not None:
+        position = await _first_position(partition, request)
+        if position is not None:
             if request.newest_first:
                 end = min(end, position)
             else:
@@ -396,8 +410,10 @@ async def _find_ranges(
 
 
 async def _first_position(partition: Partition, request: pb.SearchRecordsRequest) -> int | None:
-    """Returns the edge at which the search begins. That of a backward search is after its first record."""
-    if (position := request.positions.get(partition.key[1])) is not None:
+    """Returns the position at which the search begins, or None. A backward search excludes that offset."""
+    _, partition_index = partition.key
+    position = request.positions.get(partition_index)
+    if position is not None:
         return position
     match request.WhichOneof("from"):
         case "offset":

@@ -48,6 +48,9 @@ _CODES = {
     ErrorCode.NOT_CONTROLLER: StatusCode.UNAVAILABLE,
 }
 
+_PendingAppend = tuple[int, asyncio.Future[AppendResult]]
+"""The partition of a queued record, and the result of its append."""
+
 
 class TopicServicer(TopicsServicer):
     """Serves topics on any broker: commands are forwarded to the leader, and every broker can read all records."""
@@ -57,7 +60,7 @@ class TopicServicer(TopicsServicer):
         self._default_partitions = default_partitions
         self._appenders = [Appender(shard, node.now_ms) for shard in node.shards]
         self._next_partition = 0
-        self._unpacker = BatchDecompressor()
+        self._decompressor = BatchDecompressor()
 
     @map_errors_to_status
     async def Create(self, request: pb.CreateTopicRequest, context: CallContext) -> pb.Topic:  # noqa: N802
@@ -95,9 +98,8 @@ class TopicServicer(TopicsServicer):
     async def Produce(  # noqa: N802
         self, request_iterator: AsyncIterator[pb.ProduceRequest], context: CallContext
     ) -> AsyncIterator[pb.ProduceResponse]:
-        waiting: asyncio.Queue[tuple[int, asyncio.Future[AppendResult]] | GrpcStatusError | None] = asyncio.Queue(
-            UNACKED_RECORDS_MAX
-        )
+        # The appends in request order, followed by an error or by None at the end of the stream.
+        pending: asyncio.Queue[_PendingAppend | GrpcStatusError | None] = asyncio.Queue(UNACKED_RECORDS_MAX)
 
         async def read_requests() -> None:
             caller = caller_of_call(context)
@@ -107,28 +109,28 @@ class TopicServicer(TopicsServicer):
                     if needs_checks:
                         require_grant(caller, "write", request.topic, "topic", "permission denied")
                     await self._node.refresh_catalog_if_unknown(((request.topic, request.partition),))
-                    await waiting.put(self._append_record(request))
-                await waiting.put(None)
-            except GrpcStatusError as refusal:
-                await waiting.put(refusal)
+                    await pending.put(self._append_record(request))
+                await pending.put(None)
+            except GrpcStatusError as error:
+                await pending.put(error)
 
-        taking = asyncio.create_task(read_requests(), name="produce")
+        reader = asyncio.create_task(read_requests(), name="produce")
         try:
-            while (taken := await waiting.get()) is not None:
-                if isinstance(taken, GrpcStatusError):
-                    await context.abort(taken.code, taken.message)
+            while (entry := await pending.get()) is not None:
+                if isinstance(entry, GrpcStatusError):
+                    await context.abort(entry.code, entry.message)
                     raise AssertionError("abort raises")
-                number = taken[0]
-                appended = await taken[1]
+                number, future = entry
+                appended = await future
                 if appended.error:
                     await context.abort(_CODES.get(appended.error, StatusCode.INTERNAL), appended.error.name)
                 yield pb.ProduceResponse(partition=number, offset=appended.base_offset)
         finally:
-            taking.cancel()
+            reader.cancel()
             with suppress(asyncio.CancelledError):
-                await taking
+                await reader
 
-    def _append_record(self, request: pb.ProduceRequest) -> tuple[int, "asyncio.Future[AppendResult]"]:
+    def _append_record(self, request: pb.ProduceRequest) -> _PendingAppend:
         topic = find_topic(self._node, request.topic)
         if reason := self._node.disk_full_reason():
             raise GrpcStatusError(StatusCode.RESOURCE_EXHAUSTED, reason)
@@ -145,11 +147,12 @@ class TopicServicer(TopicsServicer):
         settings = TopicSettings.for_topic(topic)
         value = request.value if request.HasField("value") else None
         now_ms = self._node.now_ms()
-        timestamp_ms = now_ms if settings.log_append_time else request.timestamp_ms or now_ms
+        uses_broker_time = settings.log_append_time or not request.timestamp_ms
+        timestamp_ms = now_ms if uses_broker_time else request.timestamp_ms
         try:
             check_record(settings, key, timestamp_ms, now_ms)
-        except KafkaApiError as refused:
-            raise invalid_argument(f"{topic.name}: {refused}") from refused
+        except KafkaApiError as error:
+            raise invalid_argument(f"{topic.name}: {error}") from error
         if len(request.headers) > HEADERS_MAX:
             raise invalid_argument(f"the record has {len(request.headers)} headers; at most {HEADERS_MAX}")
         headers = [(header.name, header.value) for header in request.headers]
@@ -158,22 +161,23 @@ class TopicServicer(TopicsServicer):
             raise invalid_argument(
                 f"a record of {len(batch)} bytes exceeds the limit of {topic.name}: {settings.max_message_bytes}"
             )
-        return number, self._appenders[topic.shards[number]].append((topic.id, number), memoryview(batch))
+        appender = self._appenders[topic.shards[number]]
+        return number, appender.append((topic.id, number), memoryview(batch))
 
     async def Consume(  # noqa: N802
         self, request: pb.ConsumeRequest, context: CallContext
     ) -> AsyncIterator[pb.ConsumeResponse]:
         try:
-            async for response in consume(self._node, request, self._unpacker):
+            async for response in consume(self._node, request, self._decompressor):
                 yield response
-        except GrpcStatusError as refusal:
-            await context.abort(refusal.code, refusal.message)
-        except LogCorrupted as damage:
-            await context.abort(*report_corruption(damage))
+        except GrpcStatusError as error:
+            await context.abort(error.code, error.message)
+        except LogCorrupted as error:
+            await context.abort(*report_corruption(error))
 
     @map_errors_to_status
     async def Search(self, request: pb.SearchRecordsRequest, context: CallContext) -> pb.SearchRecordsResponse:  # noqa: N802
-        return await search_records(self._node, request, self._unpacker)
+        return await search_records(self._node, request, self._decompressor)
 
     def _topic_to_proto(self, topic: Topic, visibility: Visibility) -> pb.Topic:
         response = pb.Topic(name=topic.name, configs={} if visibility.hides_configs(topic.name) else topic.configs)

@@ -19,6 +19,7 @@ DELAY_S_MAX = 900
 WAIT_S_MAX = 20
 ATTRIBUTE_CHARACTERS_MAX = 8192
 RETENTION_DEFAULT_MS = 4 * 86_400_000
+_INTEGER_DIGITS_MAX = 10
 _RANGES = {
     "DelaySeconds": (0, DELAY_S_MAX),
     "KmsDataKeyReusePeriodSeconds": (60, 86_400),
@@ -75,7 +76,8 @@ def is_fifo(attributes: Mapping[str, str]) -> bool:
 def new_definition(name: str, region: str, *, fifo: bool) -> QueueDefinition:
     """Returns the definition of a queue with SQS's default attributes."""
     stored = dict(_FIFO_DEFAULTS) if fifo else {}
-    if (arn := format_arn(name, region)) != format_arn(name):
+    arn = format_arn(name, region)
+    if arn != format_arn(name):  # The ARN of the default region is not stored.
         stored[QUEUE_ARN] = arn
     settings = QueueSettings(deliveries_max=0, ttl_ms=RETENTION_DEFAULT_MS)
     return QueueDefinition(settings, QueuePolicy(fifo, drop_expired=True), stored)
@@ -95,7 +97,8 @@ def _normalize(name: str, value: str, fifo: bool) -> str:
         raise _invalid_attribute(name, f"It is longer than {ATTRIBUTE_CHARACTERS_MAX} characters.")
     if name in _RANGES:
         low, high = _RANGES[name]
-        if not (value.isdecimal() and len(value) <= 10 and low <= int(value) <= high):
+        is_integer = value.isdecimal() and len(value) <= _INTEGER_DIGITS_MAX
+        if not is_integer or not low <= int(value) <= high:
             raise _invalid_attribute(name, f"Must be between {low} and {high}.")
         return str(int(value))
     if name in _BOOLEANS:
@@ -115,9 +118,9 @@ def _normalize_json(name: str, value: str) -> str:
         parsed = msgspec.json.decode(value, type=_JSON_TYPES[name], strict=False)
     except msgspec.DecodeError as error:
         reason = f"{quoted(error)}."
-        raise (
-            invalid_value(name, value, reason) if name == "RedrivePolicy" else _invalid_attribute(name, reason)
-        ) from error
+        if name == "RedrivePolicy":
+            raise invalid_value(name, value, reason) from error
+        raise _invalid_attribute(name, reason) from error
     if not isinstance(parsed, _RedrivePolicy):
         return value
     if not name_in_arn(parsed.dead_letter_target_arn):
@@ -170,7 +173,8 @@ def with_attributes(definition: QueueDefinition, normalized: Mapping[str, str]) 
             stored[name] = value
         else:
             stored.pop(name, None)
-    if "KmsMasterKeyId" in normalized and "KmsMasterKeyId" not in stored:
+    removes_kms_key = "KmsMasterKeyId" in normalized and "KmsMasterKeyId" not in stored
+    if removes_kms_key:
         stored.pop("KmsDataKeyReusePeriodSeconds", None)
     return QueueDefinition(settings, policy, stored, definition.tags)
 
@@ -179,7 +183,9 @@ def settable_attributes(definition: QueueDefinition) -> dict[str, str]:
     """Returns the attributes that correspond to a definition."""
     settings = definition.settings
     target = definition.policy.dead_letter_queue
-    defaults = _DEFAULTS | _KMS_DEFAULTS if "KmsMasterKeyId" in definition.attributes else _DEFAULTS
+    defaults = _DEFAULTS
+    if "KmsMasterKeyId" in definition.attributes:
+        defaults = _DEFAULTS | _KMS_DEFAULTS
     attributes = defaults | definition.attributes | {"VisibilityTimeout": str(settings.lease_ms // 1000)}
     if settings.ttl_ms:
         attributes["MessageRetentionPeriod"] = str(settings.ttl_ms // 1000)
@@ -204,10 +210,13 @@ def select_attributes(name: str, queue: Queue, wanted: list[str], now_ms: int) -
         "LastModifiedTimestamp": str((record.modified_ms or record.created_ms) // 1000),
         **settable_attributes(record.definition),
     }
-    for each in wanted:
-        if each != "All" and each not in attributes and each not in _SETTABLE:
-            raise _unknown_attribute(each)
-    return attributes if "All" in wanted else {each: attributes[each] for each in wanted if each in attributes}
+    for attribute in wanted:
+        is_known = attribute == "All" or attribute in attributes or attribute in _SETTABLE
+        if not is_known:
+            raise _unknown_attribute(attribute)
+    if "All" in wanted:
+        return attributes
+    return {attribute: attributes[attribute] for attribute in wanted if attribute in attributes}
 
 
 def allows_redrive_from(target: QueueDefinition, source: str) -> bool:

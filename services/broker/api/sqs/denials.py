@@ -17,11 +17,16 @@ def has_denial(policy: str) -> bool:
 
     A denial of connections without TLS does not count. Deployment tools add it to queues, and `--secure` enforces it.
     """
-    statements: Any = decode_json_value(policy).get("Statement", []) if policy else []
-    return any(
-        isinstance(each, dict) and each.get("Effect") == "Deny" and not _is_without_tls(each.get("Condition"))
-        for each in (statements if isinstance(statements, list) else [statements])
-    )
+    if not policy:
+        return False
+    statements: Any = decode_json_value(policy).get("Statement", [])
+    if not isinstance(statements, list):
+        statements = [statements]
+    for statement in statements:
+        is_denial = isinstance(statement, dict) and statement.get("Effect") == "Deny"
+        if is_denial and not _is_without_tls(statement.get("Condition")):
+            return True
+    return False
 
 
 def _is_without_tls(condition: object) -> bool:

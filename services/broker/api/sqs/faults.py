@@ -26,6 +26,7 @@ _ERRORS = {
 _MESSAGE_KINDS: frozenset[FaultKind] = frozenset({PARTIAL, DUPLICATE})
 """The faults of a ReceiveMessage that need a message, and a standard queue."""
 _REDUNDANT_WITHOUT_EFFECT = (DROP_REQUEST, ERROR_AFTER, DELAY)
+"""The faults that are not worth exploring for a receive, or for a request that has failed."""
 _SENDS = ("SendMessage", "SendMessageBatch")
 _GRANTS = {
     **dict.fromkeys(_SENDS, ("write",)),
@@ -34,7 +35,7 @@ _GRANTS = {
     **dict.fromkeys(("ListQueueTags", "ListDeadLetterSourceQueues", "ListMessageMoveTasks"), ("read",)),
     **dict.fromkeys(("GetQueueUrl", "GetQueueAttributes"), ("read", "write")),
 }
-"""The actions of which an operation needs one on its queue. The other operations need `admin`."""
+"""The actions that permit each operation on its queue. One is sufficient. The other operations need `admin`."""
 
 
 class SqsFaults(HttpFaultSupport):
@@ -46,7 +47,9 @@ class SqsFaults(HttpFaultSupport):
         kinds = super().kinds(operation)
         if operation.name == _RECEIVE:
             return kinds | _MESSAGE_KINDS
-        return kinds | {PARTIAL} if operation.name.endswith("Batch") else kinds
+        if operation.name.endswith("Batch"):
+            return kinds | {PARTIAL}
+        return kinds
 
     def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
         return tuple(_ERRORS) if kind == ERROR else (_INTERNAL_ERROR,)
@@ -58,16 +61,20 @@ class SqsFaults(HttpFaultSupport):
         if request.operation.name != _RECEIVE:
             return _is_permitted(request)
         if not isinstance(request, SqsRequest) or request.available is None:
+            # `available` is None until the receive has found a message.
             return False
         if kind in _MESSAGE_KINDS and _is_fifo(request):
             return False
-        # A long poll returns at least one of the available messages.
-        return kind != PARTIAL or not request.is_long_poll or request.available > 1
+        if kind == PARTIAL and request.is_long_poll:
+            # A long poll returns at least one of the available messages.
+            return request.available > 1
+        return True
 
     def applies_unnumbered(self, request: ClientRequest, kind: FaultKind) -> bool:
         if request.operation.name != _RECEIVE or kind in _MESSAGE_KINDS:
             return self.applies(request, kind)
-        return isinstance(request, SqsRequest) and request.available is None and _is_permitted(request)
+        is_on_arrival = isinstance(request, SqsRequest) and request.available is None
+        return is_on_arrival and _is_permitted(request)
 
     async def prepare(self, request: HttpRequest, fault: Fault) -> None:
         if fault.kind == DELAY and isinstance(request, SqsRequest):
@@ -98,13 +105,17 @@ def injected_entry_errors(request: ClientRequest, ids: Sequence[str]) -> dict[st
     """
     if request.fault is None or request.fault.kind != PARTIAL:
         return {}
-    return dict.fromkeys(ids[len(ids) // 2 :], sqs_error(_INTERNAL_ERROR, *_ERRORS[_INTERNAL_ERROR]))
+    second_half = ids[len(ids) // 2 :]
+    return dict.fromkeys(second_half, sqs_error(_INTERNAL_ERROR, *_ERRORS[_INTERNAL_ERROR]))
 
 
 def _is_permitted(request: ClientRequest) -> bool:
     """Returns whether the caller has a grant for the request's queue. The operations check it only when they run."""
+    if not request.resources:
+        return True
+    queue = request.resources[0]
     actions = _GRANTS.get(request.operation.name, ("admin",))
-    return all(any(request.allows(action, queue, "queue") for action in actions) for queue in request.resources[:1])
+    return any(request.allows(action, queue, "queue") for action in actions)
 
 
 def _is_fifo(request: ClientRequest) -> bool:

@@ -52,7 +52,10 @@ def queue_arn(name: str, attributes: Mapping[str, str]) -> str:
 def name_in_arn(arn: str) -> str:
     """Returns the queue name in an ARN of any region and account, or an empty string if it is not a queue's ARN."""
     parts = arn.split(":", 6)
-    return parts[5] if len(parts) == 6 and parts[0] == "arn" and parts[2] == "sqs" else ""
+    if len(parts) != 6:
+        return ""
+    prefix, _partition, service, _region, _account, name = parts
+    return name if prefix == "arn" and service == "sqs" else ""
 
 
 def format_uuid(value: bytes) -> str:

@@ -47,7 +47,8 @@ class MessageOperations:
 
     async def _find(self, call: Call, url: str, action: str) -> tuple[str, QueueRecord]:
         name = authorized_queue_name(call, url, action)
-        return name, (await self._queues.get_cached_queue(name)).record
+        queue = await self._queues.get_cached_queue(name)
+        return name, queue.record
 
     async def send_message(self, call: Call, request: inputs.SendMessage) -> Output:
         name, queue = await self._find(call, request.queue_url, "write")
@@ -58,8 +59,8 @@ class MessageOperations:
 
     async def send_message_batch(self, call: Call, request: inputs.SendMessageBatch) -> Output:
         name, queue = await self._find(call, request.queue_url, "write")
-        _validate_entry_ids([each.id for each in request.entries])
-        sizes = [messages.message_size(each) for each in request.entries]
+        _validate_entry_ids([entry.id for entry in request.entries])
+        sizes = [messages.message_size(entry) for entry in request.entries]
         if sum(sizes) > MESSAGE_BYTES_MAX:
             message = (
                 f"Batch requests cannot be longer than {MESSAGE_BYTES_MAX} bytes. You have sent {sum(sizes)} bytes."
@@ -67,26 +68,28 @@ class MessageOperations:
             raise sqs_error("BatchRequestTooLong", message)
         if is_fifo(queue.attributes):
             try:
-                for each in request.entries:
-                    messages.require_fifo_parameters(queue.attributes, each)
+                for entry in request.entries:
+                    messages.require_fifo_parameters(queue.attributes, entry)
             except AwsError as error:
                 raise invalid_parameter(error.message) from error
         prepared: dict[str, messages.PreparedMessage] = {}
-        errors = injected_entry_errors(call.caller, [each.id for each in request.entries])
+        errors = injected_entry_errors(call.caller, [entry.id for entry in request.entries])
         now_ms = self._node.now_ms()
         for entry, size in zip(request.entries, sizes, strict=True):
             try:
-                valid = messages.prepare(call.caller.user, call.trace_header, queue, entry, size, now_ms)
+                prepared_entry = messages.prepare(call.caller.user, call.trace_header, queue, entry, size, now_ms)
                 if entry.id not in errors:
-                    prepared[entry.id] = valid
+                    prepared[entry.id] = prepared_entry
             except AwsError as error:
                 errors[entry.id] = error
         results = await self._send(name, list(prepared.values()), sum(sizes)) if prepared else []
-        return _batch_output(call, [{"Id": key, **each} for key, each in zip(prepared, results, strict=True)], errors)
+        successful = [{"Id": entry_id, **result} for entry_id, result in zip(prepared, results, strict=True)]
+        return _batch_output(call, successful, errors)
 
     async def _send(self, name: str, prepared: Sequence[messages.PreparedMessage], size: int) -> list[Output]:
-        queue, numbers = await self._queues.send_batched(name, [(each.record, each.options) for each in prepared], size)
-        return [_send_output(queue, each, number) for each, number in zip(prepared, numbers, strict=True)]
+        records = [(message.record, message.options) for message in prepared]
+        queue, numbers = await self._queues.send_batched(name, records, size)
+        return [_send_output(queue, message, number) for message, number in zip(prepared, numbers, strict=True)]
 
     async def plan_receive(self, call: Call, request: inputs.ReceiveMessage) -> ReceivePlan:
         """Validates a request, which `Receiver` then executes."""
@@ -126,14 +129,18 @@ class MessageOperations:
         return await self._update_batch(call, request.queue_url, request.entries)
 
     async def _update_one(self, call: Call, request: inputs.DeleteMessage) -> None:
-        if errors := await self._update_leases(call, request.queue_url, {"": request}):
-            raise errors[""]
+        entry_id = ""  # A single request is a batch with one unnamed entry.
+        errors = await self._update_leases(call, request.queue_url, {entry_id: request})
+        if errors:
+            raise errors[entry_id]
 
     async def _update_batch(self, call: Call, url: str, entries: Sequence[inputs.DeleteEntry]) -> Output:
-        _validate_entry_ids([each.id for each in entries])
-        errors = injected_entry_errors(call.caller, [each.id for each in entries])
-        errors |= await self._update_leases(call, url, {each.id: each for each in entries if each.id not in errors})
-        return _batch_output(call, [{"Id": each.id} for each in entries if each.id not in errors], errors)
+        _validate_entry_ids([entry.id for entry in entries])
+        errors = injected_entry_errors(call.caller, [entry.id for entry in entries])
+        remaining: dict[str, _ReceiptInput] = {entry.id: entry for entry in entries if entry.id not in errors}
+        errors |= await self._update_leases(call, url, remaining)
+        successful = [{"Id": entry.id} for entry in entries if entry.id not in errors]
+        return _batch_output(call, successful, errors)
 
     async def _update_leases(self, call: Call, url: str, entries: dict[str, _ReceiptInput]) -> dict[str, AwsError]:
         """Deletes messages or changes their visibility. Returns the errors of the entries that failed, by entry ID."""
@@ -146,7 +153,8 @@ class MessageOperations:
         outcomes = await self._queues.update_leases(name, queue.id, list(updates.values())) if updates else []
         for (key, update), outcome in zip(updates.items(), outcomes, strict=True):
             handle = entries[key].receipt_handle
-            if outcome is not LeaseOutcome.DONE and update.lease_ms is not None:
+            is_visibility_change = update.lease_ms is not None
+            if is_visibility_change and outcome is not LeaseOutcome.DONE:
                 reason = "Message does not exist or is not available for visibility timeout change"
                 if isinstance(entries[key], inputs.DeleteEntry):  # AWS uses another code in a batch.
                     errors[key] = sqs_error("ReceiptHandleIsInvalid", reason)
@@ -165,8 +173,9 @@ def _parse_updates(
     for key, entry in entries.items():
         try:
             number, lease = identifiers.parse_receipt_handle(entry.receipt_handle, queue_id)
-            is_change = isinstance(entry, _VISIBILITY_INPUTS)
-            lease_ms = _visibility_ms(getattr(entry, "visibility_timeout", None)) if is_change else None
+            lease_ms = None  # Deletes the message.
+            if isinstance(entry, _VISIBILITY_INPUTS):
+                lease_ms = _visibility_ms(entry.visibility_timeout)
             updates[key] = LeaseUpdate(number, lease, lease_ms, allow_superseded=True)
         except AwsError as error:
             errors[key] = error
@@ -212,4 +221,9 @@ def _batch_output(call: Call, successful: list[Output], errors: dict[str, AwsErr
         {"Id": key, "SenderFault": error.status < 500, "Code": error.query_code, "Message": error.message}
         for key, error in errors.items()
     ]
-    return {name: entries for name, entries in (("Successful", successful), ("Failed", failed)) if entries}
+    output: Output = {}
+    if successful:
+        output["Successful"] = successful
+    if failed:
+        output["Failed"] = failed
+    return output

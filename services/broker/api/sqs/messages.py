@@ -70,11 +70,8 @@ def prepare(
     if message.message_system_attributes:
         system = _validate_attributes(message.message_system_attributes)
         name, data_type, value = system[0]
-        if (
-            len(system) > 1
-            or (name, data_type) != ("AWSTraceHeader", "String")
-            or len(value) > TRACE_HEADER_CHARACTERS_MAX
-        ):
+        is_trace_header = name == "AWSTraceHeader" and data_type == "String"
+        if len(system) > 1 or not is_trace_header or len(value) > TRACE_HEADER_CHARACTERS_MAX:
             raise invalid_parameter("The only message system attribute is AWSTraceHeader, a String of at most 1 KiB.")
         trace_header = value.decode()
         digests["MD5OfMessageSystemAttributes"] = attributes_md5(system)
@@ -107,7 +104,8 @@ def apply_sqs_rules(
     body = record.value or b""
     group = options.group or ""
     dedup = ""
-    if len(body) > (limit := int(queue.get("MaximumMessageSize", MESSAGE_BYTES_MAX))):
+    limit = int(queue.get("MaximumMessageSize", MESSAGE_BYTES_MAX))
+    if len(body) > limit:
         raise ValueError(f"a message of {len(body)} bytes; the queue's MaximumMessageSize is {limit}")
     if not is_fifo(queue):
         options = replace(options, group=None)
@@ -117,7 +115,8 @@ def apply_sqs_rules(
     else:
         dedup = options.dedup or ""
     # `to_output` relies on the body of a message with a sender being text.
-    key = encode_envelope(Envelope("" if as_text(body) is None else sender, group, dedup))
+    stored_sender = "" if as_text(body) is None else sender
+    key = encode_envelope(Envelope(stored_sender, group, dedup))
     return KafkaRecord(key, body, record.timestamp, record.headers), options
 
 
@@ -159,7 +158,8 @@ def _send_options(queue: Mapping[str, str], message: OutgoingMessage, body: byte
         if dedup is not None:
             raise invalid_value("MessageDeduplicationId", dedup, _WRONG_QUEUE_TYPE)
         # In a standard queue, a group ID does not order messages.
-        return SendOptions(delay_ms=queue_delay_ms if delay_s is None else delay_s * 1000), ""
+        delay_ms = queue_delay_ms if delay_s is None else delay_s * 1000
+        return SendOptions(delay_ms=delay_ms), ""
     if delay_s:
         raise invalid_value("DelaySeconds", delay_s, _WRONG_QUEUE_TYPE)
     require_fifo_parameters(queue, message)
@@ -169,7 +169,9 @@ def _send_options(queue: Mapping[str, str], message: OutgoingMessage, body: byte
 
 
 def _value_bytes(value: AttributeValue) -> bytes:
-    return (value.binary_value or b"") if value.data_type.startswith("Binary") else (value.string_value or "").encode()
+    if value.data_type.startswith("Binary"):
+        return value.binary_value or b""
+    return (value.string_value or "").encode()
 
 
 def _validate_attributes(attributes: Mapping[str, AttributeValue]) -> list[Attribute]:
@@ -179,12 +181,14 @@ def _validate_attributes(attributes: Mapping[str, AttributeValue]) -> list[Attri
     for name, value in attributes.items():
         subject = f"Message (user) attribute '{quoted(name)}'"
         kind = value.data_type.partition(".")[0]
-        if not _is_attribute_name(name) or "" in name.split(".") or name.lower().startswith(("aws.", "amazon.")):
+        is_well_formed = _is_attribute_name(name) and "" not in name.split(".")
+        if not is_well_formed or name.lower().startswith(("aws.", "amazon.")):
             raise invalid_parameter(f"{subject} has an invalid name.")
         is_type_valid = len(value.data_type) <= NAME_CHARACTERS_MAX and not _find_non_xml(value.data_type)
         if kind not in ("String", "Number", "Binary") or not is_type_valid:
             raise invalid_parameter(f"{subject} must have the type String, Number or Binary, with an optional label.")
-        if not (data := _value_bytes(value)):
+        data = _value_bytes(value)
+        if not data:
             raise invalid_parameter(f"{subject} must contain a non-empty value of type '{kind}'.")
         text = value.string_value or ""
         if _find_non_xml(text) or (kind == "Number" and not _is_number(text)):
@@ -237,34 +241,44 @@ def to_output(queue: QueueRecord, message: DeliveredMessage, request: ReceiveMes
     }
     if names := request.attribute_names + request.message_system_attribute_names:
         system = _system_attributes(queue, message, envelope, identifier)
-        if selected := {name: value for name, value in system if value and ("All" in names or name in names)}:
+        wants_all = "All" in names
+        selected = {name: value for name, value in system if value and (wants_all or name in names)}
+        if selected:
             output["Attributes"] = selected
-    if record.headers and (attributes := _select_attributes(record, envelope, request.message_attribute_names)):
+    attributes = _select_attributes(record, envelope, request.message_attribute_names) if record.headers else None
+    if attributes:
         output["MD5OfMessageAttributes"] = attributes_md5(attributes)
-        output["MessageAttributes"] = {
-            name: {"BinaryValue": value, "DataType": kind}
-            if kind.startswith("Binary")
-            else {"StringValue": value.decode(), "DataType": kind}
-            for name, kind, value in attributes
-        }
+        values: dict[str, dict[str, str | bytes]] = {}
+        for name, data_type, value in attributes:
+            if data_type.startswith("Binary"):
+                values[name] = {"BinaryValue": value, "DataType": data_type}
+            else:
+                values[name] = {"StringValue": value.decode(), "DataType": data_type}
+        output["MessageAttributes"] = values
     return output
 
 
 def _system_attributes(
     queue: QueueRecord, message: DeliveredMessage, envelope: Envelope, identifier: str
 ) -> list[tuple[str, str]]:
+    """Returns the name and value of each system attribute. The value is empty if the message lacks the attribute."""
     delivery = message.delivery
-    source = envelope.source_queue
+    dedup = envelope.dedup
+    source_arn = ""
+    if envelope.source_queue:  # The message is a dead letter.
+        source_arn = envelope.source_arn or identifiers.format_arn(envelope.source_queue)
+        if dedup:
+            dedup = identifier
     return [
         ("SenderId", envelope.sender),
         ("SentTimestamp", str(message.record.timestamp)),
         ("ApproximateReceiveCount", str(envelope.deliveries + delivery.deliveries)),
         ("ApproximateFirstReceiveTimestamp", str(envelope.first_received_ms or delivery.first_received_ms)),
         ("MessageGroupId", envelope.group or delivery.group or ""),
-        ("MessageDeduplicationId", identifier if source and envelope.dedup else envelope.dedup),
+        ("MessageDeduplicationId", dedup),
         ("SequenceNumber", identifiers.sequence_number(delivery.number) if is_fifo(queue.attributes) else ""),
         ("AWSTraceHeader", envelope.trace_header),
-        ("DeadLetterQueueSourceArn", source and (envelope.source_arn or identifiers.format_arn(source))),
+        ("DeadLetterQueueSourceArn", source_arn),
     ]
 
 
@@ -272,11 +286,19 @@ def _select_attributes(record: KafkaRecord, envelope: Envelope, patterns: list[s
     """Returns the attributes whose names match. A pattern is a name, `All`, `*`, or a prefix followed by `.*`."""
     if not patterns:
         return []
-    prefixes = tuple(
-        "" if each in ("All", "*") else each[:-2] for each in patterns if each in ("All", "*") or each.endswith(".*")
-    )
-    return [
-        (name, envelope.data_types.get(name) or ("Binary" if as_text(value) is None else "String"), value)
-        for name, value in dict(record.headers).items()
-        if value and (name in patterns or name.startswith(prefixes)) and _is_attribute_name(name)
-    ]
+    prefixes: tuple[str, ...] = ()
+    for pattern in patterns:
+        if pattern in ("All", "*"):
+            prefixes += ("",)
+        elif pattern.endswith(".*"):
+            prefixes += (pattern.removesuffix(".*"),)
+    attributes = []
+    for name, value in dict(record.headers).items():
+        is_requested = name in patterns or name.startswith(prefixes)
+        if not value or not is_requested or not _is_attribute_name(name):
+            continue
+        data_type = envelope.data_types.get(name)
+        if not data_type:
+            data_type = "Binary" if as_text(value) is None else "String"
+        attributes.append((name, data_type, value))
+    return attributes

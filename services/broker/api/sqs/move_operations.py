@@ -48,7 +48,8 @@ class MoveOperations:
         destination = ""
         if rate is not None and not 1 <= rate <= RATE_MAX:
             raise invalid_value("MaxNumberOfMessagesPerSecond", rate, f"Must be between 1 and {RATE_MAX}.")
-        if not (origins := await self._queues.dead_letter_sources(name)):
+        origins = await self._queues.dead_letter_sources(name)
+        if not origins:
             raise invalid_parameter("Source queue must be configured as a Dead Letter Queue.")
         allowed_sources = None
         if request.destination_arn:
@@ -59,7 +60,8 @@ class MoveOperations:
         else:
             for origin in origins:
                 call.require("write", origin)
-            allowed_sources = None if call.allows("write", "") else origins
+            may_write_all_queues = call.allows("write", "")
+            allowed_sources = None if may_write_all_queues else origins
         task = await self._queues.start_move(name, destination, rate or 0, allowed_sources)
         return {"TaskHandle": _task_handle(queue_arn(name, source.attributes), task)}
 
@@ -68,17 +70,22 @@ class MoveOperations:
         if not 1 <= request.max_results <= MOVE_TASKS_MAX:
             raise invalid_value("MaxResults", request.max_results, f"Must be between 1 and {MOVE_TASKS_MAX}.")
         arn = queue_arn(name, source.attributes)
-        tasks = source.move_tasks[: request.max_results]
-        return {"Results": [_describe(arn, await self._destination_arn(each, source), each) for each in tasks]}
+        results = []
+        for task in source.move_tasks[: request.max_results]:
+            destination_arn = await self._destination_arn(task, source)
+            results.append(_describe(arn, destination_arn, task))
+        return {"Results": results}
 
     async def _destination_arn(self, task: MoveTask, source: QueueRecord) -> str:
         """Returns an empty string for a task without a destination. A deleted destination has the source's region."""
         if not (name := task.destination):
             return ""
         try:
-            return queue_arn(name, (await self._queues.get_queue(name)).record.attributes)
+            destination = await self._queues.get_queue(name)
         except CommandRefused:
-            return f"{queue_arn('', source.attributes).rpartition(':')[0]}:{name}"
+            arn_prefix, _, _ = queue_arn("", source.attributes).rpartition(":")
+            return f"{arn_prefix}:{name}"
+        return queue_arn(name, destination.record.attributes)
 
     async def cancel_message_move_task(self, call: Call, request: inputs.CancelMessageMoveTask) -> Output:
         try:
@@ -87,7 +94,8 @@ class MoveOperations:
         except (ValueError, msgspec.DecodeError) as error:
             raise invalid_parameter("Value for parameter TaskHandle is invalid.") from error
         name, _ = await self._find(call, "SourceArn", handle.source_arn, "admin")
-        return {"ApproximateNumberOfMessagesMoved": (await self._queues.cancel_move(name, task_id)).moved}
+        task = await self._queues.cancel_move(name, task_id)
+        return {"ApproximateNumberOfMessagesMoved": task.moved}
 
 
 def _task_handle(source_arn: str, task: MoveTask) -> str:
@@ -96,7 +104,7 @@ def _task_handle(source_arn: str, task: MoveTask) -> str:
 
 def _describe(source_arn: str, destination_arn: str, task: MoveTask) -> Output:
     optional = {
-        "TaskHandle": task.status is MoveStatus.RUNNING and _task_handle(source_arn, task),
+        "TaskHandle": _task_handle(source_arn, task) if task.status is MoveStatus.RUNNING else "",
         "DestinationArn": destination_arn,
         "MaxNumberOfMessagesPerSecond": task.rate,
         "FailureReason": NON_EXISTENT_QUEUE if task.failure == NO_DESTINATION else task.failure,

@@ -9,6 +9,7 @@ from net.s3.xml_documents import Content
 from services.broker.api.sqs.errors import invalid_parameter
 
 _ENVELOPE = frozenset(("Action", "Version", "Expires", "Timestamp", "AWSAccessKeyId"))
+"""The parameters that are not part of an action's input."""
 _LISTS = {
     "AttributeName": "AttributeNames",
     "MessageAttributeName": "MessageAttributeNames",
@@ -20,6 +21,7 @@ _LISTS = {
     "DeleteMessageBatchRequestEntry": "Entries",
     "ChangeMessageVisibilityBatchRequestEntry": "Entries",
 }
+"""The JSON field of each Query parameter that is a list."""
 _MAPS = {
     "Attribute": "Attributes",
     "MessageAttribute": "MessageAttributes",
@@ -27,6 +29,7 @@ _MAPS = {
     "Tag": "Tags",
     "tags": "Tags",
 }
+"""The JSON field of each Query parameter that is a map."""
 # SDKs use the plural name for an empty collection, and some also for a non-empty one.
 _LISTS |= {plural: plural for plural in _LISTS.values()}
 _MAPS |= {plural: plural for plural in _MAPS.values()}
@@ -59,9 +62,11 @@ def _convert(node: Any) -> Any:
     converted: dict[str, Any] = {}
     for name, child in node.items():
         if name in _LISTS:
-            converted.setdefault(_LISTS[name], []).extend(map(_convert, _items(child)))
+            items = converted.setdefault(_LISTS[name], [])
+            items.extend(map(_convert, _items(child)))
         elif name in _MAPS:
-            converted.setdefault(_MAPS[name], {}).update(_map_entry(name, each) for each in _items(child))
+            entries = converted.setdefault(_MAPS[name], {})
+            entries.update(_map_entry(name, entry) for entry in _items(child))
         else:
             converted[name] = _convert(child)
     return converted
@@ -69,7 +74,9 @@ def _convert(node: Any) -> Any:
 
 def _items(node: Any) -> list[Any]:
     """Returns the numbered children of a node in order. A node without numbers is a single item."""
-    return numbered_children(node) or ([node] if node else [])
+    if children := numbered_children(node):
+        return children
+    return [node] if node else []
 
 
 def _map_entry(name: str, entry: Any) -> tuple[str, Any]:
@@ -88,12 +95,12 @@ def _elements(action: str, document: Mapping[str, Any]) -> Iterator[tuple[str, C
     for name, value in document.items():
         if isinstance(value, list):
             element = _ELEMENTS.get(name, f"{action}ResultEntry")
-            yield from ((element, _value(action, each)) for each in value)
+            for item in value:
+                yield element, _value(action, item)
         elif isinstance(value, dict):
             label = "Key" if name == "Tags" else "Name"
-            yield from (
-                (_ELEMENTS[name], [(label, key), ("Value", _value(action, each))]) for key, each in value.items()
-            )
+            for key, item in value.items():
+                yield _ELEMENTS[name], [(label, key), ("Value", _value(action, item))]
         else:
             yield name, _value(action, value)
 

@@ -48,7 +48,8 @@ class QueueOperations:
         call.require("admin", name)
         fifo = request.attributes.get("FifoQueue", "").lower() == "true"
         stem = name.removesuffix(".fifo") if fifo else name
-        if len(name) > NAME_CHARACTERS_MAX or not _is_name(stem) or (fifo and stem == name):
+        lacks_fifo_suffix = fifo and stem == name
+        if len(name) > NAME_CHARACTERS_MAX or not _is_name(stem) or lacks_fifo_suffix:
             raise invalid_parameter(
                 "A queue name has 1 to 80 alphanumeric characters, hyphens or underscores. It ends with .fifo if and "
                 "only if the attribute FifoQueue is true."
@@ -60,8 +61,8 @@ class QueueOperations:
         await self._validate_dead_letter_queue(call, name, definition)
         if reason := self._node.disk_full_reason():
             raise unavailable(reason)
-        actual = (await self._queues.define(name, definition)).record.definition
-        if attribute := attributes.first_difference(actual, wanted):
+        queue = await self._queues.define(name, definition)
+        if attribute := attributes.first_difference(queue.record.definition, wanted):
             message = f"A queue already exists with the same name and a different value for attribute {attribute}"
             raise sqs_error("QueueNameExists", message)
         return {"QueueUrl": queue_url(call, name)}
@@ -77,7 +78,8 @@ class QueueOperations:
         if not has_denial(policy):
             return
         with suppress(CommandRefused):
-            if (await self._queues.get_queue(name)).record.attributes.get("Policy") == policy:
+            queue = await self._queues.get_queue(name)
+            if queue.record.attributes.get("Policy") == policy:
                 return
         raise sqs_error("InvalidAttributeValue", f"A Deny in a queue policy is not enforced; {ADVICE}.")
 
@@ -104,8 +106,10 @@ class QueueOperations:
         return {"QueueUrl": queue_url(call, name)}
 
     async def list_queues(self, call: Call, request: inputs.ListQueues) -> Output:
-        names = [name for name in await self._queues.list_queues() if name.startswith(request.queue_name_prefix)]
-        return {key: value for key, value in _page(call, "QueueUrls", names, request).items() if value}
+        all_names = await self._queues.list_queues()
+        names = [name for name in all_names if name.startswith(request.queue_name_prefix)]
+        page = _page(call, "QueueUrls", names, request)
+        return {key: value for key, value in page.items() if value}
 
     async def list_dead_letter_source_queues(self, call: Call, request: inputs.ListDeadLetterSourceQueues) -> Output:
         name = authorized_queue_name(call, request.queue_url, "read")
@@ -134,12 +138,15 @@ class QueueOperations:
             return attributes.with_attributes(definition, wanted)
 
         if "RedrivePolicy" in request.attributes:
-            changed = change((await self._queues.get_queue(name)).record.definition)
+            queue = await self._queues.get_queue(name)
+            changed = change(queue.record.definition)
             await self._validate_dead_letter_queue(call, name, changed)
         await self._queues.redefine(name, change)
 
     async def list_queue_tags(self, call: Call, request: inputs.QueueInput) -> Output:
-        tags = (await self._queues.get_queue(authorized_queue_name(call, request.queue_url, "read"))).record.tags
+        name = authorized_queue_name(call, request.queue_url, "read")
+        queue = await self._queues.get_queue(name)
+        tags = queue.record.tags
         return {"Tags": tags} if tags else {}
 
     async def tag_queue(self, call: Call, request: inputs.TagQueue) -> None:
@@ -149,9 +156,12 @@ class QueueOperations:
     async def untag_queue(self, call: Call, request: inputs.UntagQueue) -> None:
         name = authorized_queue_name(call, request.queue_url, "admin")
         removed = set(request.tag_keys)
-        await self._queues.redefine(
-            name, lambda old: _with_tags(old, {key: value for key, value in old.tags.items() if key not in removed})
-        )
+
+        def remove_tags(definition: QueueDefinition) -> QueueDefinition:
+            tags = {key: value for key, value in definition.tags.items() if key not in removed}
+            return _with_tags(definition, tags)
+
+        await self._queues.redefine(name, remove_tags)
 
     async def add_permission(self, call: Call, request: inputs.AddPermission) -> None:
         name = authorized_queue_name(call, request.queue_url, "admin")
@@ -159,18 +169,21 @@ class QueueOperations:
             raise invalid_value(
                 "Label", request.label, "It has 1 to 80 alphanumeric characters, hyphens or underscores."
             )
-        if not (request.accounts and request.actions):
-            raise missing_parameter("Actions" if request.accounts else "AWSAccountIds")
+        if not request.accounts:
+            raise missing_parameter("AWSAccountIds")
+        if not request.actions:
+            raise missing_parameter("Actions")
+        queue = await self._queues.get_queue(name)
         statement = {
             "Sid": request.label,
             "Effect": "Allow",
-            "Principal": {"AWS": _one_or_list([f"arn:aws:iam::{each}:root" for each in request.accounts])},
-            "Action": _one_or_list([f"SQS:{each}" for each in request.actions]),
-            "Resource": queue_arn(name, (await self._queues.get_queue(name)).record.attributes),
+            "Principal": {"AWS": _one_or_list([f"arn:aws:iam::{account}:root" for account in request.accounts])},
+            "Action": _one_or_list([f"SQS:{action}" for action in request.actions]),
+            "Resource": queue_arn(name, queue.record.attributes),
         }
 
         def add(statements: list[Any]) -> list[Any]:
-            if any(_has_label(each, request.label) for each in statements):
+            if any(_has_label(existing, request.label) for existing in statements):
                 raise invalid_value("Label", request.label, "Already exists.")
             return [*statements, statement]
 
@@ -178,10 +191,10 @@ class QueueOperations:
 
     async def remove_permission(self, call: Call, request: inputs.RemovePermission) -> None:
         def remove(statements: list[Any]) -> list[Any]:
-            kept = [each for each in statements if not _has_label(each, request.label)]
-            if len(kept) == len(statements):
+            remaining = [statement for statement in statements if not _has_label(statement, request.label)]
+            if len(remaining) == len(statements):
                 raise invalid_value("Label", request.label, "can't find label.")
-            return kept
+            return remaining
 
         await self._change_statements(authorized_queue_name(call, request.queue_url, "admin"), remove)
 
@@ -190,11 +203,10 @@ class QueueOperations:
 
         def change(definition: QueueDefinition) -> QueueDefinition:
             text = definition.attributes.get("Policy")
-            policy = (
-                decode_json_value(text)
-                if text
-                else {"Version": "2008-10-17", "Id": f"{queue_arn(name, definition.attributes)}/SQSDefaultPolicy"}
-            )
+            if text:
+                policy = decode_json_value(text)
+            else:
+                policy = {"Version": "2008-10-17", "Id": f"{queue_arn(name, definition.attributes)}/SQSDefaultPolicy"}
             statements = policy.get("Statement", [])
             policy["Statement"] = edit(statements if isinstance(statements, list) else [statements])
             text = msgspec.json.encode(policy).decode() if policy["Statement"] else ""

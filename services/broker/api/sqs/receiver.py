@@ -30,13 +30,13 @@ class _MessageReady(Exception):
 
 
 class _Turns:
-    """The receives that have found messages in one queue, and have not yet leased them."""
+    """The reservations in one queue. A receive's turn lasts from finding ready messages until leasing them."""
 
     def __init__(self) -> None:
         self.reserved = 0
-        """The number of messages that they may lease."""
+        """The number of messages that the receives in their turn may lease."""
         self.ended = asyncio.Event()
-        """Set and replaced when one of them ends its turn."""
+        """An event that is set and replaced whenever a turn ends."""
 
     def end(self, count: int) -> None:
         self.reserved -= count
@@ -75,7 +75,8 @@ class Receiver:
                 pass
             else:
                 return render(await self._to_output(call, request, plan, delivered))
-            if (response := await self._receive_with_rules(call, request, plan, render)) is not None:
+            response = await self._receive_with_rules(call, request, plan, render)
+            if response is not None:
                 return response
 
     async def _receive_with_rules(
@@ -84,13 +85,15 @@ class Receiver:
         """Asks the injector, and leases messages. Returns None if the message or the rules are gone by its turn."""
 
         async def execute() -> Response:
-            return render(await self._to_output(call, request, plan, await self._take(call, plan)))
+            delivered = await self._take(call, plan)
+            return render(await self._to_output(call, request, plan, delivered))
 
         caller = call.caller
         turns = self._turns.setdefault(plan.name, _Turns())
         while True:
             queue = await self._queues.get_cached_queue(plan.name)
-            if not queue.has_ready_message or (injector := caller.operation.pipeline.fault_injector) is None:
+            injector = caller.operation.pipeline.fault_injector
+            if not queue.has_ready_message or injector is None:
                 return None
             if not turns.reserved or queue.ready_count >= turns.reserved + plan.messages_max:
                 break
@@ -124,8 +127,10 @@ class Receiver:
             caller.end_turn()
         if not delivered and caller.is_long_poll:  # A consumer at another broker was faster.
             delivered = await self._poll(plan, count, authorize)
-        if fault is not None and fault.kind == DUPLICATE and not await self._duplicate(plan.name, delivered):
-            fault.withdraw()
+        if fault is not None and fault.kind == DUPLICATE:
+            has_duplicated = await self._duplicate(plan.name, delivered)
+            if not has_duplicated:
+                fault.withdraw()
         return delivered
 
     async def _duplicate(self, name: str, delivered: Sequence[DeliveredMessage]) -> bool:
@@ -149,8 +154,13 @@ class Receiver:
             records.append(record._replace(key=encode_envelope(envelope)))
             options.append(SendOptions(dedup=f"\0duplicate:{envelope.message_id.hex()}"))
         try:
-            last_number = (await self._queues.get_cached_queue(name)).record.last_number
-            return bool(records) and max(await self._queues.send(name, records, options)) > last_number
+            queue = await self._queues.get_cached_queue(name)
+            last_number = queue.record.last_number
+            if not records:
+                return False
+            numbers = await self._queues.send(name, records, options)
+            # A deduplicated copy gets the number of an earlier message.
+            return max(numbers) > last_number
         except (CommandRefused, ReplicaError):  # The messages are leased, so the client must still get them.
             return False
 
@@ -162,4 +172,4 @@ class Receiver:
         call.caller.has_messages = True
         call.caller.visibility_s = plan.lease_ms / 1000
         record = (await self._queues.get_cached_queue(plan.name)).record
-        return {"Messages": [messages.to_output(record, each, request) for each in delivered]}
+        return {"Messages": [messages.to_output(record, message, request) for message in delivered]}
