@@ -73,9 +73,15 @@ class Cleaner:
 
     async def clean_shard(self, shard: DataShard) -> None:
         """Proposes the cleaning commands that one shard needs. Raises ReplicaError."""
-        partitions = [partition for partition in shard.partitions if partition.key[1] != QUEUE_LOG]
+        partitions = []
+        topic_ids = set()
+        for partition in shard.partitions:
+            topic_id, index = partition.key
+            if index != QUEUE_LOG:
+                partitions.append(partition)
+                topic_ids.add(topic_id)
         settings = self._settings_by_topic_id()
-        if any(partition.key[0] not in settings for partition in partitions):
+        if any(topic_id not in settings for topic_id in topic_ids):
             # A stale catalog may not contain the partition's topic yet.
             await self._node.catalog_shard.read_barrier()
             settings = self._settings_by_topic_id()
@@ -86,14 +92,18 @@ class Cleaner:
     async def _fully_replicated_predicate(self, settings: Iterable[TopicSettings]) -> Callable[[Partition], bool]:
         """Returns a predicate for whether every broker has a complete copy of a partition, as compaction requires."""
         brokers = len(self._node.numbers())
-        if brokers <= REPLICAS_MIN or not any(each.compacts for each in settings):
+        if brokers <= REPLICAS_MIN or not any(topic.compacts for topic in settings):
             return lambda partition: True
         copying = await self._copying()
         incomplete = frozenset[str]().union(*copying.values())
-        # Once a partition has been compacted, no broker evicts its segments.
-        return lambda partition: (
-            bool(partition.clean_to) or (len(copying) == brokers and partition.log.name not in incomplete)
-        )
+        have_all_responded = len(copying) == brokers
+
+        def is_fully_replicated(partition: Partition) -> bool:
+            if partition.clean_to:  # Once a partition has been compacted, no broker evicts its segments.
+                return True
+            return have_all_responded and partition.log.name not in incomplete
+
+        return is_fully_replicated
 
     def _settings_by_topic_id(self) -> dict[bytes, TopicSettings]:
         return {topic.id: TopicSettings.for_topic(topic) for topic in self._node.catalog.topics.values()}
@@ -107,43 +117,43 @@ class Cleaner:
     ) -> Iterator[Command[Partitions, None]]:
         now_ms = self._node.retention_now_ms()
         now_s = self._node.clock.monotonic_s()
-        is_early = self._is_delayed and now_s - self._expired_s.setdefault(shard.number, now_s) < DELAYED_INTERVAL_S
-        if not is_early:
+        defers_retention = (
+            self._is_delayed and now_s - self._expired_s.setdefault(shard.number, now_s) < DELAYED_INTERVAL_S
+        )
+        if not defers_retention:
             self._expired_s[shard.number] = now_s
-        starts: list[tuple[bytes, int, int]] = []
-        ends: list[tuple[bytes, int, int, int]] = []
+        log_starts: list[tuple[bytes, int, int]] = []
+        compactions: list[tuple[bytes, int, int, int]] = []
         options: list[tuple[bytes, int, LogOptions]] = []
-        before = self._deleted_since.get(shard.number, {})
-        gone = self._deleted_since[shard.number] = {}
+        previously_deleted = self._deleted_since.get(shard.number, {})
+        deleted_since: dict[bytes, float] = {}
+        self._deleted_since[shard.number] = deleted_since
         for partition in partitions:
-            topic_id = partition.key[0]
+            topic_id, index = partition.key
             log = partition.log
             topic = settings.get(topic_id)
             if topic is None:
                 start = log.end
-                gone[topic_id] = before.get(topic_id, now_s)
+                deleted_since[topic_id] = previously_deleted.get(topic_id, now_s)
             else:
-                if is_early and topic.retention_ms >= DELAYED_INTERVAL_S * 1000:
-                    topic = replace(topic, retention_ms=-1)
+                if defers_retention and topic.retention_ms >= DELAYED_INTERVAL_S * 1000:
+                    topic = replace(topic, retention_ms=-1)  # Disables retention by time for this pass.
                 start = retention_start_offset(partition, topic, now_ms)
-                # Compaction also removes expired tombstones.
-                end = (
-                    compaction_end_offset(partition, topic, now_ms)
-                    if now_ms and is_fully_replicated(partition)
-                    else None
-                )
-                if end is not None:
-                    ends.append((*partition.key, end, topic.delete_retention_ms))
+                # Compaction removes expired tombstones, so it needs the agreed time, which is 0 until brokers agree.
+                if now_ms and is_fully_replicated(partition):
+                    end = compaction_end_offset(partition, topic, now_ms)
+                    if end is not None:
+                        compactions.append((topic_id, index, end, topic.delete_retention_ms))
                 wanted = LogOptions(topic.segment_bytes, topic.segment_ms)
                 if log.end and log.options != wanted:
-                    options.append((*partition.key, wanted))
+                    options.append((topic_id, index, wanted))
             if start > log.start:
-                starts.append((*partition.key, start))
-        dropped = [topic_id for topic_id, since_s in gone.items() if now_s - since_s >= PARTITION_DROP_DELAY_S]
-        starts += _empty_queue_ends(shard)
+                log_starts.append((topic_id, index, start))
+        dropped = [topic_id for topic_id, since_s in deleted_since.items() if now_s - since_s >= PARTITION_DROP_DELAY_S]
+        log_starts += _empty_queue_ends(shard)
         yield from map(ConfigureLogs, split_batches(options))
-        yield from map(AdvanceLogStart, split_batches(starts))
-        yield from (ScheduleCompactions(now_ms, batch) for batch in split_batches(ends))
+        yield from map(AdvanceLogStart, split_batches(log_starts))
+        yield from (ScheduleCompactions(now_ms, batch) for batch in split_batches(compactions))
         yield from map(DropTopics, split_batches(dropped))
 
 
@@ -174,7 +184,9 @@ def compaction_end_offset(partition: Partition, settings: TopicSettings, now_ms:
     """
     if not settings.compacts or partition.compactions:
         return None
-    clean_bytes = dirty_bytes = end = 0
+    clean_bytes = 0
+    dirty_bytes = 0
+    end = 0
     is_overdue = False
     for segment in partition.log.capture_state().segments[:-1]:
         if segment.end <= partition.clean_to:
@@ -185,6 +197,7 @@ def compaction_end_offset(partition: Partition, settings: TopicSettings, now_ms:
             break
         dirty_bytes += segment.size_bytes
         end = segment.end
-        is_overdue |= segment.first_timestamp_ms < now_ms - settings.max_compaction_lag_ms
-    is_worth_it = dirty_bytes > settings.min_cleanable_dirty_ratio * (clean_bytes + dirty_bytes)
-    return end if dirty_bytes and (is_worth_it or is_overdue) else None
+        if segment.first_timestamp_ms < now_ms - settings.max_compaction_lag_ms:
+            is_overdue = True
+    exceeds_dirty_ratio = dirty_bytes > settings.min_cleanable_dirty_ratio * (clean_bytes + dirty_bytes)
+    return end if dirty_bytes and (exceeds_dirty_ratio or is_overdue) else None

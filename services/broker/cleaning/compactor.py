@@ -42,7 +42,8 @@ class Compactor:
     async def run(self) -> None:
         """Executes pending compactions until cancelled. Raises SyncFailed, after which the process must stop."""
         while True:
-            for partition in [each for each in self._partitions if each.compactions]:
+            pending = [partition for partition in self._partitions if partition.compactions]
+            for partition in pending:
                 if not self._is_current_partition(partition):
                     continue
                 compacted = None
@@ -83,7 +84,7 @@ class Compactor:
             log=f"{directory}/{log.name}",
             sources=[segment for segment in log.capture_state().segments[:-1] if segment.end <= compaction.end],
             dirty_from=partition.clean_to,
-            aborted=[each for each in partition.producers.aborts if each.first_offset < compaction.end],
+            aborted=[abort for abort in partition.producers.aborts if abort.first_offset < compaction.end],
             now_ms=compaction.now_ms,
             delete_retention_ms=compaction.delete_retention_ms,
             segment_bytes=compaction.segment_bytes,
@@ -92,9 +93,10 @@ class Compactor:
             target=f"{directory}/{log.name}.{self._random.bytes(8).hex()}",
         )
         try:
-            compacted = await (
-                run_compaction(self._disk, job) if self._worker is None else self._worker.run(run_compaction, job)
-            )
+            if self._worker is None:
+                compacted = await run_compaction(self._disk, job)
+            else:
+                compacted = await self._worker.run(run_compaction, job)
             for output in compacted.outputs:
                 failpoint(BEFORE_INSTALL)
                 await self._store.install_file(log.name, output.segment, output.path)
@@ -130,9 +132,11 @@ def _replace_segments(partition: Partition, compacted: CompactionResult) -> None
     """Installs compacted segments without yielding, so that readers and checkpoints see no partial result."""
     for output in compacted.outputs:
         partition.log.replace_segments(output.sources, output.segment)
-    gone = set(compacted.markers_gone)
+    removed_markers = set(compacted.markers_gone)
     # Without its marker, an aborted transaction would appear never to end.
-    partition.producers.aborts = [each for each in partition.producers.aborts if each.last_offset not in gone]
+    partition.producers.aborts = [
+        abort for abort in partition.producers.aborts if abort.last_offset not in removed_markers
+    ]
     partition.clean_to = compacted.clean_to
     partition.compactions.pop(0)
     partition.advance_log_start(partition.log.start)

@@ -38,15 +38,15 @@ class AbortedTransactionIndex:
     def __init__(self, transactions: Iterable[AbortedTransaction]) -> None:
         """Indexes `transactions`, which must be in the order of their markers."""
         self._by_producer: dict[int, list[AbortedTransaction]] = {}
-        for each in transactions:
-            self._by_producer.setdefault(each.producer_id, []).append(each)
+        for transaction in transactions:
+            self._by_producer.setdefault(transaction.producer_id, []).append(transaction)
 
     def __contains__(self, header: BatchHeader) -> bool:
         if not header.is_transactional:
             return False
         transactions = self._by_producer.get(header.producer_id, [])
-        before = bisect_right(transactions, header.base_offset, key=_first_offset)
-        return before > 0 and header.base_offset < transactions[before - 1].last_offset
+        started_count = bisect_right(transactions, header.base_offset, key=_first_offset)
+        return started_count > 0 and header.base_offset < transactions[started_count - 1].last_offset
 
 
 class LatestOffsetMap:
@@ -65,11 +65,13 @@ class LatestOffsetMap:
             base = header.base_offset
             try:
                 records = iter_record_spans(decompress_payload(batch, header), header)
-                found = {_key_or_digest(span.key): base + span.offset_delta for span in records if span.key is not None}
+                offsets = {
+                    _key_or_digest(span.key): base + span.offset_delta for span in records if span.key is not None
+                }
             except MalformedMessage:
                 # The batch is undecodable, so older records remain the latest readable ones.
                 return True
-            self._offsets.update(found)
+            self._offsets.update(offsets)
         return True
 
     def has_newer_record(self, key: bytes, offset: int) -> bool:
@@ -98,6 +100,7 @@ class CompactionFilter:
     def filter(self, header: BatchHeader, batch: Buffer) -> Buffer | None:
         """Returns the retained part of a batch: the same object if all is kept, None if nothing is."""
         has_horizon = bool(header.attributes & DELETE_HORIZON)
+        # A batch with a delete horizon stores it in `base_timestamp`.
         is_past_horizon = has_horizon and header.base_timestamp <= self._now_ms
         if header.is_control:
             if header.producer_id in self._in_transaction:
@@ -114,38 +117,44 @@ class CompactionFilter:
                 return None
         try:
             payload = decompress_payload(batch, header)
-            kept = [
+            retained = [
                 span
                 for span in iter_record_spans(payload, header)
                 if header.is_control or self._should_retain(header, span, is_past_horizon)
             ]
         except MalformedMessage:
             return batch
-        if not kept:
+        if not retained:
             return None
-        needs_horizon = not has_horizon and (
-            header.is_control or any(span.key is not None and span.value_bytes < 0 for span in kept)
-        )
-        if len(kept) == header.record_count and not needs_horizon:
+        needs_horizon = False
+        if not has_horizon:
+            # Markers and tombstones expire. A tombstone has a key and a negative value size.
+            needs_horizon = header.is_control or any(span.key is not None and span.value_bytes < 0 for span in retained)
+        if len(retained) == header.record_count and not needs_horizon:
             return batch
-        return self._rebuild_batch(header, payload, kept, needs_horizon)
+        return self._rebuild_batch(header, payload, retained, needs_horizon)
 
     def _should_retain(self, header: BatchHeader, span: RecordSpan, is_past_horizon: bool) -> bool:
         if span.key is None:
             return True
-        if span.value_bytes < 0 and is_past_horizon:
+        is_tombstone = span.value_bytes < 0
+        if is_tombstone and is_past_horizon:
             return False
         return not self._newest.has_newer_record(span.key, header.base_offset + span.offset_delta)
 
-    def _rebuild_batch(self, header: BatchHeader, payload: bytes, kept: list[RecordSpan], needs_horizon: bool) -> bytes:
-        smaller = header._replace(
-            record_count=len(kept), max_timestamp=max(record_timestamp(header, span) for span in kept)
+    def _rebuild_batch(
+        self, header: BatchHeader, payload: bytes, retained: list[RecordSpan], needs_horizon: bool
+    ) -> bytes:
+        new_header = header._replace(
+            record_count=len(retained), max_timestamp=max(record_timestamp(header, span) for span in retained)
         )
         if not needs_horizon:
-            return build_batch(smaller, b"".join(payload[span.start : span.end] for span in kept))
-        later_ms = self._new_horizon_ms - header.base_timestamp
-        smaller = smaller._replace(attributes=header.attributes | DELETE_HORIZON, base_timestamp=self._new_horizon_ms)
-        return build_batch(smaller, b"".join(rebase_timestamp(payload, span, later_ms) for span in kept))
+            return build_batch(new_header, b"".join(payload[span.start : span.end] for span in retained))
+        shift_ms = self._new_horizon_ms - header.base_timestamp
+        new_header = new_header._replace(
+            attributes=header.attributes | DELETE_HORIZON, base_timestamp=self._new_horizon_ms
+        )
+        return build_batch(new_header, b"".join(rebase_timestamp(payload, span, shift_ms) for span in retained))
 
 
 def empty_batch(header: BatchHeader) -> bytes:

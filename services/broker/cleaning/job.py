@@ -57,6 +57,7 @@ class CompactionResult(msgspec.Struct, frozen=True):
     clean_to: int
     """The offset up to which the log is now compacted, where the next compaction starts."""
     markers_gone: list[int]
+    """The offsets of the transaction markers that were removed."""
 
 
 async def run_compaction(disk: Disk, job: CompactionJob) -> CompactionResult:
@@ -64,7 +65,7 @@ async def run_compaction(disk: Disk, job: CompactionJob) -> CompactionResult:
     aborted = AbortedTransactionIndex(job.aborted)
     newest = LatestOffsetMap(aborted, job.keys_max)
     clean_to = await _build_offset_map(disk, job, newest)
-    keep = CompactionFilter(newest, aborted, job.now_ms, job.delete_retention_ms)
+    batch_filter = CompactionFilter(newest, aborted, job.now_ms, job.delete_retention_ms)
     outputs: list[CompactedSegment] = []
     writer: _SegmentWriter | None = None
     for source in job.sources:
@@ -76,16 +77,17 @@ async def run_compaction(disk: Disk, job: CompactionJob) -> CompactionResult:
         if writer is None:
             writer = await _SegmentWriter.create(disk, f"{job.target}.{len(outputs)}", source)
         writer.sources.append(source)
-        async with aclosing(_read_batches(disk, job.log, source)) as found:
-            async for header, batch in found:
+        async with aclosing(_read_batches(disk, job.log, source)) as batches:
+            async for header, batch in batches:
                 if google_crc32c.value(bytes(batch[CRC_START:])) != header.crc:
                     raise DamagedSegment(f"{job.log}: the batch at offset {header.base_offset} fails its checksum")
                 # Beyond `clean_to`, the latest offsets of keys are unknown.
-                is_known = header.base_offset < clean_to
-                await writer.add(header, batch, keep.filter(header, batch) if is_known else batch)
+                is_in_offset_map = header.base_offset < clean_to
+                retained = batch_filter.filter(header, batch) if is_in_offset_map else batch
+                await writer.add(header, batch, retained)
     if writer is not None:
         outputs += await writer.finish()
-    return CompactionResult(outputs, clean_to, keep.removed_markers)
+    return CompactionResult(outputs, clean_to, batch_filter.removed_markers)
 
 
 class DamagedSegment(Exception):
@@ -98,8 +100,8 @@ async def _build_offset_map(disk: Disk, job: CompactionJob, newest: LatestOffset
     for source in job.sources:
         if source.end <= job.dirty_from:
             continue
-        async with aclosing(_read_batches(disk, job.log, source)) as found:
-            async for header, batch in found:
+        async with aclosing(_read_batches(disk, job.log, source)) as batches:
+            async for header, batch in batches:
                 if header.base_offset >= job.dirty_from:
                     if not newest.add(header, batch):
                         return clean_to
@@ -112,7 +114,8 @@ async def _read_batches(disk: Disk, log: str, segment: Segment) -> AsyncGenerato
     """Yields a segment's batches. Raises DamagedSegment, possibly only after the last batch has been yielded."""
     size_bytes = segment.size_bytes
     path = segment.data_name(log)
-    position = checksum = 0
+    position = 0
+    checksum = 0
     length = READ_BYTES
     file = await disk.open(path)
     try:
@@ -130,10 +133,11 @@ async def _read_batches(disk: Disk, log: str, segment: Segment) -> AsyncGenerato
                 yield header, data[start:end]
             if not end:
                 # The batch is larger than the read, or the data is invalid.
-                wanted = parse_header_at(data).size if len(data) >= HEADER_BYTES else 0
-                if not len(data) < wanted <= size_bytes - position:
+                batch_bytes = parse_header_at(data).size if len(data) >= HEADER_BYTES else 0
+                needs_larger_read = len(data) < batch_bytes <= size_bytes - position
+                if not needs_larger_read:
                     raise DamagedSegment(f"{path}: there is no batch at {position}")
-                length = wanted
+                length = batch_bytes
                 continue
             position += end
             length = READ_BYTES
@@ -144,6 +148,8 @@ async def _read_batches(disk: Disk, log: str, segment: Segment) -> AsyncGenerato
 
 
 class _SegmentWriter:
+    """Writes the retained batches of adjacent segments to one new segment."""
+
     def __init__(self, disk: Disk, file: File, path: str, revision: int) -> None:
         self.sources: list[Segment] = []
         self.size_bytes = 0
@@ -152,47 +158,56 @@ class _SegmentWriter:
         self._path = path
         self._revision = revision
         self._parts: list[Buffer] = []
-        self._waiting_bytes = 0
+        self._buffered_bytes = 0
         self._checksum = 0
-        self._timestamps = (-1, -1)
-        """The timestamp of the output segment's first batch and the segment's maximum timestamp; initially -1."""
+        self._first_timestamp_ms = -1
+        self._max_timestamp_ms = -1
         self._removed_last_batch: BatchHeader | None = None
+        """The header of the latest batch if it was removed, or else None. `finish` replaces it with an empty batch."""
         self._has_changed = False
+        """Whether the output differs from the concatenation of its sources."""
 
     @staticmethod
     async def create(disk: Disk, path: str, first: Segment) -> "_SegmentWriter":
         return _SegmentWriter(disk, await disk.open(path, create=True), path, first.revision + 1)
 
-    async def add(self, header: BatchHeader, batch: memoryview, kept: Buffer | None) -> None:
-        self._has_changed |= self._removed_last_batch is not None
-        self._removed_last_batch = header if kept is None else None
-        if kept is None:
+    async def add(self, header: BatchHeader, batch: memoryview, retained: Buffer | None) -> None:
+        """Writes the retained part of a batch, which is None if the whole batch is removed."""
+        # A removal counts only once another batch follows, because `finish` restores an empty last batch.
+        if self._removed_last_batch is not None:
+            self._has_changed = True
+        if retained is None:
+            self._removed_last_batch = header
             return
-        self._has_changed |= kept is not batch
-        self._write(kept)
-        if self._waiting_bytes >= WRITE_BYTES:
+        self._removed_last_batch = None
+        if retained is not batch:
+            self._has_changed = True
+        self._write(retained)
+        if self._buffered_bytes >= WRITE_BYTES:
             await self._flush()
 
     def _write(self, batch: Buffer) -> None:
         timestamp_ms = parse_header_at(batch).max_timestamp
-        first, greatest = self._timestamps
-        self._timestamps = (first if self.size_bytes else timestamp_ms, max(greatest, timestamp_ms))
+        if not self.size_bytes:
+            self._first_timestamp_ms = timestamp_ms
+        self._max_timestamp_ms = max(self._max_timestamp_ms, timestamp_ms)
         self._checksum = google_crc32c.extend(self._checksum, bytes(batch[:HEADER_BYTES]))
         self._parts.append(batch)
-        self._waiting_bytes += len(batch)
+        self._buffered_bytes += len(batch)
         self.size_bytes += len(batch)
 
     async def _flush(self) -> None:
-        await self._file.pwrite([b"".join(self._parts)], self.size_bytes - self._waiting_bytes)
+        await self._file.pwrite([b"".join(self._parts)], self.size_bytes - self._buffered_bytes)
         self._parts = []
-        self._waiting_bytes = 0
+        self._buffered_bytes = 0
 
     async def finish(self) -> list[CompactedSegment]:
         """Closes the file and returns the new segment, or an empty list if it would equal its only source."""
         if self._removed_last_batch is not None:
             # Keep an empty batch, or a consumer at this offset would wait forever.
             empty = empty_batch(self._removed_last_batch)
-            self._has_changed |= bool(self._removed_last_batch.record_count)
+            if self._removed_last_batch.record_count:
+                self._has_changed = True
             self._write(empty)
         await self._flush()
         await self._file.close()
@@ -204,8 +219,8 @@ class _SegmentWriter:
             end=self.sources[-1].end,
             size_bytes=self.size_bytes,
             sum=self._checksum,
-            first_timestamp_ms=self._timestamps[0],
-            timestamp_ms=self._timestamps[1],
+            first_timestamp_ms=self._first_timestamp_ms,
+            timestamp_ms=self._max_timestamp_ms,
             revision=self._revision,
         )
         return [CompactedSegment(self.sources, segment, self._path)]
