@@ -78,10 +78,13 @@ class ActiveGroup:
 
 @dataclass(slots=True, eq=False)
 class _CoordinatorShard:
+    """A shard, and the groups that this broker coordinates while it leads the shard."""
+
     shard: DataShard
     led_term: int = 0
     """The Raft term in which this broker loaded the shard's groups."""
     live: dict[str, ActiveGroup] = field(default_factory=dict)
+    """The groups that are loaded in memory, by name."""
 
 
 class GroupCoordinator:
@@ -91,7 +94,7 @@ class GroupCoordinator:
         self._node = node
         self._settings = settings
         self._shards = [_CoordinatorShard(shard) for shard in node.shards]
-        self._tickets = 0
+        self._last_ticket = 0
         self._scope = TaskScope("groups")
 
     async def run(self) -> None:
@@ -166,7 +169,9 @@ class GroupCoordinator:
         owner = self._require_shard(name)
         live = owner.live.setdefault(name, self._get_or_load_group(owner, name))
         now_ms = self.now_ms()
-        errors = [live.group.leave(now_ms, each.member_id, each.group_instance_id, each.reason) for each in members]
+        errors = [
+            live.group.leave(now_ms, member.member_id, member.group_instance_id, member.reason) for member in members
+        ]
         self._execute_group_effects(owner, live)
         return errors
 
@@ -205,18 +210,20 @@ class GroupCoordinator:
         )
 
     async def _submit_and_wait(
-        self, name: str, kind: type[ResponseT], act: Callable[[ConsumerGroup, int, int], None]
+        self, name: str, response_type: type[ResponseT], submit: Callable[[ConsumerGroup, int, int], None]
     ) -> ResponseT:
+        """Calls `submit(group, now_ms, ticket)`, and waits until the group emits the response for that ticket."""
         owner = self._require_shard(name)
         live = owner.live.setdefault(name, self._get_or_load_group(owner, name))
-        self._tickets += 1
-        ticket = self._tickets
-        future = live.waiting[ticket] = asyncio.get_running_loop().create_future()
-        act(live.group, self.now_ms(), ticket)
+        self._last_ticket += 1
+        ticket = self._last_ticket
+        future: asyncio.Future[JoinGroupResponse | SyncGroupResponse] = asyncio.get_running_loop().create_future()
+        live.waiting[ticket] = future
+        submit(live.group, self.now_ms(), ticket)
         self._execute_group_effects(owner, live)
         try:
             response = await future
-            assert isinstance(response, kind)
+            assert isinstance(response, response_type)
             return response
         except asyncio.CancelledError:
             live.group.cancel_request(self.now_ms(), ticket)
@@ -241,9 +248,10 @@ class GroupCoordinator:
     def _get_or_load_group(self, owner: _CoordinatorShard, name: str) -> ActiveGroup:
         record = owner.shard.groups.groups.get(name, GroupRecord())
         live = owner.live.get(name)
-        if live is not None and (live.storing is not None or live.revision == record.revision):
-            return live
         if live is not None:
+            is_current = live.storing is not None or live.revision == record.revision
+            if is_current:
+                return live
             # A previous coordinator's generation was committed after this broker's read barrier.
             self._unload_group(owner, live)
         live = ActiveGroup(name, ConsumerGroup(self._settings, record.generation, self.now_ms()), record.revision)
@@ -261,8 +269,10 @@ class GroupCoordinator:
             effect = live.effects.popleft()
             if isinstance(effect, ReplicateGeneration):
                 live.storing = self._scope.spawn(self._store_generation(owner, live, effect), name=f"store {live.name}")
-            elif (future := live.waiting.get(effect.ticket)) is not None and not future.done():
-                future.set_result(effect.response)
+            else:
+                future = live.waiting.get(effect.ticket)
+                if future is not None and not future.done():
+                    future.set_result(effect.response)
         if live.timer is not None:
             live.timer.cancel()
             live.timer = None
@@ -318,7 +328,7 @@ class GroupCoordinator:
         live.storing = None
         if owner.live.get(live.name) is not live:
             return
-        if not revision:
+        if not revision:  # The proposal failed, or the stored record has another revision.
             self._unload_group(owner, live)
             return
         live.revision = revision
@@ -379,18 +389,22 @@ class GroupCoordinator:
                 # With an up-to-date catalog, a missing topic must have been deleted.
                 await self._node.catalog_shard.read_barrier()
                 for owner in self._shards:
-                    for number, (name, record) in enumerate(tuple(owner.shard.groups.groups.items())):
-                        if number % GROUPS_PER_YIELD == 0:
-                            await asyncio.sleep(0)
-                        if not self._is_coordinator_for(owner):
-                            break
-                        now_ms = self._node.retention_now_ms()
-                        topics = find_expired_offsets(
-                            record, self._node.catalog, now_ms, self._settings.retention_ms, name in owner.live
-                        )
-                        if topics is not None:
-                            # A commit that is being replicated must survive. It can be for a re-created topic.
-                            until_ms = min(now_ms - 1, last_commit_ms(record, topics))
-                            await owner.shard.propose(DeleteOffsets(name, record.revision, topics, until_ms))
+                    await self._expire_shard_offsets(owner)
             except ReplicaError as error:
                 _log.info("could not delete expired offsets", extra={"reason": str(error)})
+
+    async def _expire_shard_offsets(self, owner: _CoordinatorShard) -> None:
+        """Deletes the expired offsets of a shard while this broker is its coordinator. Raises ReplicaError."""
+        records = tuple(owner.shard.groups.groups.items())
+        for number, (name, record) in enumerate(records):
+            if number % GROUPS_PER_YIELD == 0:
+                await asyncio.sleep(0)
+            if not self._is_coordinator_for(owner):
+                return
+            now_ms = self._node.retention_now_ms()
+            has_members = name in owner.live
+            topics = find_expired_offsets(record, self._node.catalog, now_ms, self._settings.retention_ms, has_members)
+            if topics is not None:
+                # A commit that is being replicated must survive. It can be for a re-created topic.
+                until_ms = min(now_ms - 1, last_commit_ms(record, topics))
+                await owner.shard.propose(DeleteOffsets(name, record.revision, topics, until_ms))

@@ -109,7 +109,9 @@ class _Member:
     expires_ms: int
     """The time in milliseconds at which the member's session expires. Ignored while it awaits a response."""
     joining: int | None = None
+    """The ticket of the member's pending JoinGroup request, or None."""
     syncing: int | None = None
+    """The ticket of the member's pending SyncGroup request, or None."""
 
     @property
     def is_waiting(self) -> bool:
@@ -128,15 +130,22 @@ class ConsumerGroup:
         self.state = GroupState.STABLE if generation.members else GroupState.EMPTY
         self.reasons: list[str] = []
         self._settings = settings
-        self._members = {each.id: _Member(each, now_ms + each.session_timeout_ms) for each in generation.members}
-        self._instances = {each.instance_id: each.id for each in generation.members if each.instance_id is not None}
+        self._members = {
+            member.id: _Member(member, now_ms + member.session_timeout_ms) for member in generation.members
+        }
+        self._instances = {
+            member.instance_id: member.id for member in generation.members if member.instance_id is not None
+        }
+        """The member ID of each static member, by instance ID."""
         self._pending_members: dict[str, int] = {}
         """Expiry times of member IDs that were issued but have not yet been used to join."""
         self._members_awaiting_sync: set[str] = set()
         """Members of this generation that have not sent SyncGroup."""
-        self._began_ms = now_ms
+        self._rebalance_start_ms = now_ms
         self._phase_deadline_ms = now_ms
+        """The deadline for JoinGroup requests in the state PREPARING, and for SyncGroup requests after it."""
         self._is_initial_rebalance = False
+        """Whether the rebalance began in an empty group. It then waits for more members until its deadline."""
         self._effects: list[Effect] = []
 
     @property
@@ -155,7 +164,7 @@ class ConsumerGroup:
 
     def next_deadline_ms(self) -> int | None:
         """Returns the next session or rebalance deadline, at which `tick` must be called, or None."""
-        times = [each.expires_ms for each in self._members.values() if not each.is_waiting]
+        times = [member.expires_ms for member in self._members.values() if not member.is_waiting]
         times += self._pending_members.values()
         if self.state is GroupState.PREPARING or self._members_awaiting_sync:
             times.append(self._phase_deadline_ms)
@@ -175,13 +184,13 @@ class ConsumerGroup:
             client.host,
             request.session_timeout_ms,
             request.session_timeout_ms if request.rebalance_timeout_ms < 0 else request.rebalance_timeout_ms,
-            {each.name: bytes(each.metadata) for each in request.protocols},
+            {protocol.name: bytes(protocol.metadata) for protocol in request.protocols},
         )
-        why = f": {request.reason[:REASON_CHARACTERS_MAX]}" if request.reason else ""
+        reason_suffix = f": {request.reason[:REASON_CHARACTERS_MAX]}" if request.reason else ""
         if request.member_id and request.member_id not in self._pending_members:
-            self._rejoin(now_ms, ticket, record, why)
+            self._rejoin(now_ms, ticket, record, reason_suffix)
         elif instance_id in self._instances:
-            self._replace_static_member(now_ms, ticket, record, why, client)
+            self._replace_static_member(now_ms, ticket, record, reason_suffix, client)
         elif not request.member_id and instance_id is None and client.needs_known_id:
             self._pending_members[record.id] = now_ms + record.session_timeout_ms
             self._reject_join(ticket, ErrorCode.MEMBER_ID_REQUIRED, record.id)
@@ -192,24 +201,14 @@ class ConsumerGroup:
                 self._instances[instance_id] = record.id
             if self._is_initial_rebalance:
                 delay_ms = self._settings.initial_delay_ms
-                self._phase_deadline_ms = min(now_ms + delay_ms, self._began_ms + INITIAL_DELAYS_MAX * delay_ms)
-            self._prepare_rebalance(now_ms, f"{_display_name(record)} joined{why}")
+                self._phase_deadline_ms = min(
+                    now_ms + delay_ms, self._rebalance_start_ms + INITIAL_DELAYS_MAX * delay_ms
+                )
+            self._prepare_rebalance(now_ms, f"{_display_name(record)} joined{reason_suffix}")
 
     def sync_group(self, now_ms: int, ticket: int, request: SyncGroupRequest) -> None:
         """Handles SyncGroup. The response is emitted once the group leader has sent the assignments."""
-        error = self.validate_member(request.member_id, request.group_instance_id, request.generation_id)
-        if error is ErrorCode.NONE and (
-            request.protocol_type not in (None, self.protocol_type)
-            or request.protocol_name not in (None, self.protocol)
-        ):
-            error = ErrorCode.INCONSISTENT_GROUP_PROTOCOL
-        if error is ErrorCode.NONE and self.state is GroupState.PREPARING:
-            error = ErrorCode.REBALANCE_IN_PROGRESS
-        if error is ErrorCode.NONE and (
-            len(request.assignments) > max(ASSIGNMENTS_MAX, len(self._members))
-            or sum(len(each.assignment) for each in request.assignments) > self._settings.metadata_bytes_max
-        ):
-            error = ErrorCode.MESSAGE_TOO_LARGE
+        error = self._validate_sync(request)
         if error is not ErrorCode.NONE:
             self._effects.append(SendResponseAction(ticket, SyncGroupResponse(error_code=error)))
             return
@@ -218,13 +217,13 @@ class ConsumerGroup:
         member.syncing = ticket
         self._members_awaiting_sync.discard(request.member_id)
         if self.state is GroupState.COMPLETING and request.member_id == self.leader:
-            given = {each.member_id: bytes(each.assignment) for each in request.assignments}
-            for each in self._members.values():
-                each.record = replace(each.record, assignment=given.get(each.record.id, b""))
+            assignments = {entry.member_id: bytes(entry.assignment) for entry in request.assignments}
+            for assignee in self._members.values():
+                assignee.record = replace(assignee.record, assignment=assignments.get(assignee.record.id, b""))
             self.state = GroupState.STABLE
             self._store_generation(now_ms)
-            for each in self._members.values():
-                self._send_sync_response(now_ms, each)
+            for assignee in self._members.values():
+                self._send_sync_response(now_ms, assignee)
         elif self.state is GroupState.STABLE:
             self._send_sync_response(now_ms, member)
 
@@ -246,8 +245,8 @@ class ConsumerGroup:
             member_id = self._instances.get(instance_id, "")
         error = self.validate_member(member_id, instance_id)
         if error is ErrorCode.NONE:
-            why = f": {reason[:REASON_CHARACTERS_MAX]}" if reason else ""
-            self._remove_and_rebalance(now_ms, {member_id: f"left{why}"})
+            reason_suffix = f": {reason[:REASON_CHARACTERS_MAX]}" if reason else ""
+            self._remove_and_rebalance(now_ms, {member_id: f"left{reason_suffix}"})
         return error
 
     def validate_commit(
@@ -270,9 +269,12 @@ class ConsumerGroup:
         """Validates a member. Returns UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID if another member has its instance ID,
         ILLEGAL_GENERATION, or NONE.
         """
-        if instance_id is not None and self._instances.get(instance_id, member_id) != member_id:
-            return ErrorCode.FENCED_INSTANCE_ID
-        if member_id not in self._members or (instance_id is not None and instance_id not in self._instances):
+        if instance_id is not None:
+            if instance_id not in self._instances:
+                return ErrorCode.UNKNOWN_MEMBER_ID
+            if self._instances[instance_id] != member_id:
+                return ErrorCode.FENCED_INSTANCE_ID
+        if member_id not in self._members:
             return ErrorCode.UNKNOWN_MEMBER_ID
         return ErrorCode.NONE if generation in (None, self.generation) else ErrorCode.ILLEGAL_GENERATION
 
@@ -284,20 +286,38 @@ class ConsumerGroup:
                 self._renew_session(now_ms, member)
 
     def tick(self, now_ms: int) -> None:
+        """Removes the members whose deadlines have passed, and completes a rebalance that is due."""
         self._pending_members = {
-            each: expires_ms for each, expires_ms in self._pending_members.items() if expires_ms > now_ms
+            member_id: expires_ms for member_id, expires_ms in self._pending_members.items() if expires_ms > now_ms
         }
-        gone = dict.fromkeys(
-            sorted(self._members_awaiting_sync) if self._phase_deadline_ms <= now_ms else (),
-            "did not request its assignment in time",
-        )
+        removals: dict[str, str] = {}
+        if self._phase_deadline_ms <= now_ms:
+            removals = dict.fromkeys(sorted(self._members_awaiting_sync), "did not request its assignment in time")
         for member_id, member in self._members.items():
             if not member.is_waiting and member.expires_ms <= now_ms:
-                gone[member_id] = f"sent no heartbeat for {member.record.session_timeout_ms} ms"
-        self._remove_and_rebalance(now_ms, gone)
+                removals[member_id] = f"sent no heartbeat for {member.record.session_timeout_ms} ms"
+        self._remove_and_rebalance(now_ms, removals)
         self._try_complete_join(now_ms)
 
+    def _validate_sync(self, request: SyncGroupRequest) -> ErrorCode:
+        error = self.validate_member(request.member_id, request.group_instance_id, request.generation_id)
+        if error is not ErrorCode.NONE:
+            return error
+        has_other_type = request.protocol_type not in (None, self.protocol_type)
+        has_other_protocol = request.protocol_name not in (None, self.protocol)
+        if has_other_type or has_other_protocol:
+            return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+        if self.state is GroupState.PREPARING:
+            return ErrorCode.REBALANCE_IN_PROGRESS
+        if len(request.assignments) > max(ASSIGNMENTS_MAX, len(self._members)):
+            return ErrorCode.MESSAGE_TOO_LARGE
+        assignment_bytes = sum(len(entry.assignment) for entry in request.assignments)
+        if assignment_bytes > self._settings.metadata_bytes_max:
+            return ErrorCode.MESSAGE_TOO_LARGE
+        return ErrorCode.NONE
+
     def _validate_join(self, request: JoinGroupRequest) -> ErrorCode:
+        """Returns the error of a JoinGroup request. The group adopts the protocol type of a valid request."""
         settings = self._settings
         if not settings.session_ms_min <= request.session_timeout_ms <= settings.session_ms_max:
             return ErrorCode.INVALID_SESSION_TIMEOUT
@@ -305,19 +325,20 @@ class ConsumerGroup:
             return ErrorCode.INVALID_REQUEST
         if len(request.protocols) > PROTOCOLS_MAX:
             return ErrorCode.INVALID_REQUEST
-        known = request.member_id or self._instances.get(request.group_instance_id or "", "")
-        if not known and len(self._members) + len(self._pending_members) >= settings.members_max:
+        known_id = request.member_id or self._instances.get(request.group_instance_id or "", "")
+        if not known_id and len(self._members) + len(self._pending_members) >= settings.members_max:
             return ErrorCode.GROUP_MAX_SIZE_REACHED
-        others = [each.record.protocols for each in self._members.values() if each.record.id != known]
-        size = sum(len(name) + len(metadata) for other in others for name, metadata in other.items())
-        size += sum(len(each.name) + len(each.metadata) for each in request.protocols)
-        if size > settings.metadata_bytes_max:
+        # The protocols of each other member, with their metadata.
+        others = [member.record.protocols for member in self._members.values() if member.record.id != known_id]
+        metadata_bytes = sum(len(name) + len(metadata) for other in others for name, metadata in other.items())
+        metadata_bytes += sum(len(protocol.name) + len(protocol.metadata) for protocol in request.protocols)
+        if metadata_bytes > settings.metadata_bytes_max:
             return ErrorCode.GROUP_MAX_SIZE_REACHED
-        if (
-            not request.protocol_type
-            or (others and request.protocol_type != self.protocol_type)
-            or not any(all(each.name in other for other in others) for each in request.protocols)
-        ):
+        has_other_type = bool(others) and request.protocol_type != self.protocol_type
+        if not request.protocol_type or has_other_type:
+            return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+        has_common_protocol = any(all(protocol.name in other for other in others) for protocol in request.protocols)
+        if not has_common_protocol:
             return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
         if request.member_id and request.member_id not in self._pending_members:
             error = self.validate_member(request.member_id, request.group_instance_id)
@@ -326,7 +347,7 @@ class ConsumerGroup:
         self.protocol_type = request.protocol_type
         return ErrorCode.NONE
 
-    def _rejoin(self, now_ms: int, ticket: int, record: GroupMember, why: str) -> None:
+    def _rejoin(self, now_ms: int, ticket: int, record: GroupMember, reason_suffix: str) -> None:
         member = self._members[record.id]
         is_changed = member.record.protocols != record.protocols
         self._fail_pending_requests(member, ErrorCode.REBALANCE_IN_PROGRESS)
@@ -336,14 +357,14 @@ class ConsumerGroup:
             self._try_complete_join(now_ms)
         elif is_changed or (record.id == self.leader and self.state is GroupState.STABLE):
             # The leader rejoins when the partitions of its topics change, which its metadata does not show.
-            what = "changed its subscription" if is_changed else "requested a new assignment, as the leader"
-            self._prepare_rebalance(now_ms, f"{_display_name(record)} {what}{why}")
+            cause = "changed its subscription" if is_changed else "requested a new assignment, as the leader"
+            self._prepare_rebalance(now_ms, f"{_display_name(record)} {cause}{reason_suffix}")
         else:
             # The member missed the last response.
             self._send_join_response(now_ms, member)
 
     def _replace_static_member(
-        self, now_ms: int, ticket: int, record: GroupMember, why: str, client: JoiningClient
+        self, now_ms: int, ticket: int, record: GroupMember, reason_suffix: str, client: JoiningClient
     ) -> None:
         """Replaces a restarted static member's previous incarnation, keeping its assignment."""
         assert record.instance_id is not None
@@ -353,7 +374,7 @@ class ConsumerGroup:
         old_leader = self.leader
         if old_leader == old.record.id:
             self.leader = record.id
-        member = _Member(replace(record, assignment=old.record.assignment), 0, joining=ticket)
+        member = _Member(replace(record, assignment=old.record.assignment), expires_ms=0, joining=ticket)
         self._members[record.id] = member
         self._instances[record.instance_id] = record.id
         if (
@@ -361,7 +382,7 @@ class ConsumerGroup:
             or self._select_protocol() != self.protocol
             or self._subscription(old.record) != self._subscription(record)
         ):
-            self._prepare_rebalance(now_ms, f"{_display_name(record)} rejoined{why}")
+            self._prepare_rebalance(now_ms, f"{_display_name(record)} rejoined{reason_suffix}")
             return
         self._store_generation(now_ms)
         if client.can_skip_assignment:
@@ -370,12 +391,14 @@ class ConsumerGroup:
             # Report the old leader, or this member would compute an assignment that is ignored.
             self._send_join_response(now_ms, member, leader=old_leader)
 
-    def _remove_and_rebalance(self, now_ms: int, gone: Mapping[str, str]) -> None:
-        """Removes members and starts a rebalance. `gone` maps member IDs to reasons."""
-        reasons = [f"{_display_name(self._members[each].record)} {what}" for each, what in gone.items()]
-        for member_id in gone:
-            self._fail_pending_requests(self._members[member_id], ErrorCode.UNKNOWN_MEMBER_ID)
-            self._delete_member(self._members[member_id])
+    def _remove_and_rebalance(self, now_ms: int, removals: Mapping[str, str]) -> None:
+        """Removes members and starts a rebalance. `removals` maps member IDs to reasons."""
+        reasons = []
+        for member_id, cause in removals.items():
+            member = self._members[member_id]
+            reasons.append(f"{_display_name(member.record)} {cause}")
+            self._fail_pending_requests(member, ErrorCode.UNKNOWN_MEMBER_ID)
+            self._delete_member(member)
         if reasons:
             self._prepare_rebalance(now_ms, *reasons)
 
@@ -395,10 +418,9 @@ class ConsumerGroup:
             self._members_awaiting_sync.clear()
             self._is_initial_rebalance = self.state is GroupState.EMPTY
             self.state = GroupState.PREPARING
-            self._began_ms = now_ms
-            self._phase_deadline_ms = now_ms + (
-                self._settings.initial_delay_ms if self._is_initial_rebalance else self._rebalance_timeout_ms()
-            )
+            self._rebalance_start_ms = now_ms
+            timeout_ms = self._settings.initial_delay_ms if self._is_initial_rebalance else self._rebalance_timeout_ms()
+            self._phase_deadline_ms = now_ms + timeout_ms
         self._try_complete_join(now_ms)
 
     def _add_rebalance_reasons(self, *reasons: str) -> None:
@@ -408,20 +430,20 @@ class ConsumerGroup:
         """Starts the next generation if all members have joined or the deadline has passed."""
         if self.state is not GroupState.PREPARING:
             return
-        has_all = (
+        have_all_joined = (
             not self._is_initial_rebalance
             and not self._pending_members
-            and all(each.joining is not None for each in self._members.values())
+            and all(member.joining is not None for member in self._members.values())
         )
-        if self._members and not has_all and now_ms < self._phase_deadline_ms:
+        if self._members and not have_all_joined and now_ms < self._phase_deadline_ms:
             return
         for member in tuple(self._members.values()):
             if member.joining is None and member.record.instance_id is None:
                 self._delete_member(member)
                 self._add_rebalance_reasons(
-                    f"{_display_name(member.record)} did not rejoin within {now_ms - self._began_ms} ms"
+                    f"{_display_name(member.record)} did not rejoin within {now_ms - self._rebalance_start_ms} ms"
                 )
-        joined = {each.record.id: each for each in self._members.values() if each.joining is not None}
+        joined = {member.record.id: member for member in self._members.values() if member.joining is not None}
         if self._members and not joined:
             # Only absent static members remain: wait for their session timeouts.
             self._phase_deadline_ms = now_ms + self._rebalance_timeout_ms()
@@ -445,24 +467,27 @@ class ConsumerGroup:
 
     def _store_generation(self, now_ms: int) -> None:
         generation = GroupGeneration(self.generation, self.protocol_type, self.protocol, self.leader, self.members)
-        self._effects.append(ReplicateGeneration(generation, self.reasons, now_ms - self._began_ms))
+        self._effects.append(ReplicateGeneration(generation, self.reasons, now_ms - self._rebalance_start_ms))
         self.reasons = []
 
     def _select_protocol(self) -> str:
         """Returns the protocol with the most votes. Each member votes for its first protocol that all support."""
-        supported = Counter(name for each in self.members for name in each.protocols)
-        votes = Counter(
-            next(name for name in each.protocols if supported[name] == len(self._members)) for each in self.members
-        )
-        return votes.most_common(1)[0][0]
+        supporters = Counter(name for member in self.members for name in member.protocols)
+        votes: Counter[str] = Counter()
+        for member in self.members:
+            vote = next(name for name in member.protocols if supporters[name] == len(self._members))
+            votes[vote] += 1
+        winner, _ = votes.most_common(1)[0]
+        return winner
 
     def _subscription(self, record: GroupMember) -> object:
+        """Returns a consumer's subscribed topics, or else the member's raw metadata, for comparison."""
         metadata = record.protocols[self.protocol]
         topics = subscribed_topics(metadata) if self.protocol_type == CONSUMER else None
         return metadata if topics is None else topics
 
     def _rebalance_timeout_ms(self) -> int:
-        return max([REBALANCE_MS_MIN, *(each.record.rebalance_timeout_ms for each in self._members.values())])
+        return max([REBALANCE_MS_MIN, *(member.record.rebalance_timeout_ms for member in self._members.values())])
 
     def _renew_session(self, now_ms: int, member: _Member) -> None:
         member.expires_ms = now_ms + member.record.session_timeout_ms
@@ -482,8 +507,8 @@ class ConsumerGroup:
         )
         if leader == member.record.id:
             response.members = [
-                JoinGroupResponse.Member(each.id, each.instance_id, each.protocols[self.protocol])
-                for each in self.members
+                JoinGroupResponse.Member(record.id, record.instance_id, record.protocols[self.protocol])
+                for record in self.members
             ]
         self._effects.append(SendResponseAction(member.joining, response))
         member.joining = None

@@ -72,7 +72,7 @@ class BeginTxnOffsets(GroupsCommand[ErrorCode], tag="OpenOffsets"):
             return ErrorCode.INVALID_PRODUCER_EPOCH
         if opened is not None and self.transaction < opened.transaction:
             return ErrorCode.INVALID_TXN_STATE
-        if opened is None or (self.producer_epoch, self.transaction) != (opened.producer_epoch, opened.transaction):
+        if opened is None or opened.producer_epoch != self.producer_epoch or opened.transaction != self.transaction:
             # A transaction starts only after the previous one has ended everywhere, so any older entry is stale.
             opened = TransactionOffsets(self.producer_epoch, self.transaction, {})
             state.transactions[self.producer_id] = opened
@@ -151,20 +151,26 @@ class ClampOffsets(GroupsCommand[None], tag="ClampOffsets"):
             return
         for group, name, number, end in self.ends:
             topic = state.groups.get(group, GroupRecord()).offsets.get(name)
-            if topic is not None and (offset := topic.partitions.get(number)) is not None and offset.offset > end:
+            if topic is None:
+                continue
+            offset = topic.partitions.get(number)
+            if offset is not None and offset.offset > end:
                 topic.partitions[number] = replace(offset, offset=end, leader_epoch=-1)
         state.has_unclamped_offsets = not self.is_last
 
 
 def _merge_offsets(offsets: dict[str, TopicOffsets], newer: dict[str, TopicOffsets]) -> None:
     for name, topic in newer.items():
-        known = offsets.get(name)
-        if known is None or known.id != topic.id:
-            known = offsets[name] = TopicOffsets(topic.id, {})
+        stored = offsets.get(name)
+        if stored is None or stored.id != topic.id:
+            stored = offsets[name] = TopicOffsets(topic.id, {})
         for partition, offset in topic.partitions.items():
-            before = known.partitions.get(partition)
-            moved_ms = offset.committed_ms if before is None or before.offset != offset.offset else before.moved_ms
-            known.partitions[partition] = replace(offset, moved_ms=moved_ms)
+            previous = stored.partitions.get(partition)
+            if previous is not None and previous.offset == offset.offset:
+                moved_ms = previous.moved_ms
+            else:
+                moved_ms = offset.committed_ms
+            stored.partitions[partition] = replace(offset, moved_ms=moved_ms)
 
 
 def find_expired_offsets(
@@ -182,8 +188,8 @@ def find_expired_offsets(
 
     expired: dict[str, list[int]] = {}
     for name, topic in record.offsets.items():
-        known = catalog.topics.get(name)
-        is_deleted = known is None or known.id != topic.id
+        catalog_topic = catalog.topics.get(name)
+        is_deleted = catalog_topic is None or catalog_topic.id != topic.id
         partitions = [number for number, offset in topic.partitions.items() if is_deleted or is_expired(offset)]
         if partitions:
             expired[name] = partitions

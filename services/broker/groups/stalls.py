@@ -44,16 +44,21 @@ def find_stalled_partitions(
     last_change_ms = record.rebalances[-1].ended_ms if record.rebalances else 0
     if group.state is not GroupState.STABLE or group.protocol_type != CONSUMER or last_change_ms > seen_ms:
         return []
-    return [
-        StalledPartition(member, topic, partition, offset.offset, offset.moved_ms)
-        for member in group.members
-        for topic, partitions in (assigned_partitions(member.assignment) or {}).items()
-        for partition in partitions
-        if topic in record.offsets
-        and (offset := record.offsets[topic].partitions.get(partition)) is not None
-        and offset.moved_ms <= seen_ms
-        and offset.offset < ends.get((topic, partition), 0)
-    ]
+    stalled = []
+    for member in group.members:
+        assignment = assigned_partitions(member.assignment) or {}
+        for topic, partitions in assignment.items():
+            if topic not in record.offsets:
+                continue
+            for partition in partitions:
+                committed = record.offsets[topic].partitions.get(partition)
+                if committed is None:
+                    continue
+                has_advanced = committed.moved_ms > seen_ms
+                was_lagging = committed.offset < ends.get((topic, partition), 0)
+                if was_lagging and not has_advanced:
+                    stalled.append(StalledPartition(member, topic, partition, committed.offset, committed.moved_ms))
+    return stalled
 
 
 class StallDetector:
@@ -64,6 +69,7 @@ class StallDetector:
         self._node = node
         self._coordinator = coordinator
         self._end_offset_samples: deque[tuple[int, dict[tuple[str, int], int]]] = deque(maxlen=SAMPLES_KEPT)
+        """The time of each sample, and the log end offsets by topic and partition. The oldest sample is first."""
 
     async def run(self) -> None:
         while True:
@@ -76,13 +82,19 @@ class StallDetector:
         stalled = {}
         if len(self._end_offset_samples) == SAMPLES_KEPT:
             seen_ms, ends = self._end_offset_samples[0]
-            stalled = {view.name: found for view in views if (found := find_stalled_partitions(view, ends, seen_ms))}
+            for view in views:
+                if partitions := find_stalled_partitions(view, ends, seen_ms):
+                    stalled[view.name] = partitions
         for name in stalled.keys() - self.stalled.keys():
             _log.warning("a consumer makes no progress", extra={"group": name, "stalled": len(stalled[name])})
         self.stalled = stalled
-        offsets = [each for view in views for each in view.record.offsets.items()]
-        read = {(topic, number) for topic, each in offsets for number in each.partitions}
-        self._end_offset_samples.append((self._node.now_ms(), {key: self._node.log_end_offset(*key) for key in read}))
+        consumed: set[tuple[str, int]] = set()
+        for view in views:
+            for topic, offsets in view.record.offsets.items():
+                consumed.update((topic, number) for number in offsets.partitions)
+        now_ms = self._node.now_ms()
+        end_offsets = {(topic, number): self._node.log_end_offset(topic, number) for topic, number in consumed}
+        self._end_offset_samples.append((now_ms, end_offsets))
 
     def stall_warnings(self) -> Iterator[str]:
         """Yields a warning for each stalled partition, for `orrery status`."""
