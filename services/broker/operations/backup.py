@@ -51,14 +51,16 @@ class BrokerBackup(ServiceBackup):
                 for group, record in records.items():
                     _, state = await self.read_group_snapshot(backup, group, record, scratch)
                     segments = _nonempty_segments(await _decode_snapshot(state))
-                    await run_concurrently(self._back_up_segment(source, backup, group, *each) for each in segments)
+                    await run_concurrently(
+                        self._back_up_segment(source, backup, group, log, segment) for log, segment in segments
+                    )
                 return records
             except FileNotFoundError:
                 continue
         raise OperatorError("the broker keeps deleting segments before the backup can read them; try again")
 
     async def _back_up_shards(self, source: PeerClient, backup: BackupWriter, scratch: Disk) -> dict[int, GroupRecord]:
-        # The catalog is the first group.
+        # The catalog has the lowest group number, and must be read last.
         groups = sorted(await source.list_groups(), reverse=True)
         for attempt in range(ATTEMPTS_MAX):
             hold = ClusterHold(source.members, source.clock, PAUSE_MS << attempt)
@@ -126,12 +128,16 @@ class BrokerBackup(ServiceBackup):
         self, backup: BackupReader, members: Sequence[RestoredMember], seeds: Sequence[BootstrapState]
     ) -> None:
         for seed in seeds:
+            # The first disk is restored from the backup. It stays open, because the others copy its segments.
             first: ShardDisk | None = None
-            for runtime in (member.runtime for member in members if member.runtime is not None):
-                disk = await ShardDisk.open(runtime.disk, f"shards/{seed.group}", keep=False)
+            for member in members:
+                if member.runtime is None:
+                    continue
+                disk = await ShardDisk.open(member.runtime.disk, f"shards/{seed.group}", keep=False)
                 await self._restore_shard(backup, seed, disk, first)
-                first = first or disk
-                if disk is not first:
+                if first is None:
+                    first = disk
+                else:
                     await disk.close()
             if first is not None:
                 await first.close()
@@ -143,15 +149,15 @@ class BrokerBackup(ServiceBackup):
         shard = self._shards[seed.group]
 
         async def install(log: str, segment: Segment) -> None:
-            chunks = (
-                backup.read(_segment_file_name(seed.group, log, segment))
-                if first is None
-                else _read_segment_chunks(first, log, segment)
-            )
+            chunks: AsyncIterator[bytes]
+            if first is None:
+                chunks = backup.read(_segment_file_name(seed.group, log, segment))
+            else:
+                chunks = _read_segment_chunks(first, log, segment)
             await disk.store.install_segment(log, segment, chunks)
 
-        await run_concurrently(install(*each) for each in _nonempty_segments(shard))
-        await disk.store.restore({each.log_name: each.log for each in shard.partitions})
+        await run_concurrently(install(log, segment) for log, segment in _nonempty_segments(shard))
+        await disk.store.restore({partition.log_name: partition.log for partition in shard.partitions})
         disk.partitions.load(shard.partitions)
         disk.save_sections = lambda: shard.sections
         await disk.commit_restore(seed.meta.index, DeduplicationTable().encode())
@@ -166,7 +172,11 @@ async def _decode_snapshot(state: StateChunks) -> Snapshot:
 
 
 def _nonempty_segments(shard: Snapshot) -> Iterator[tuple[str, Segment]]:
-    return ((each.log_name, part) for each in shard.partitions for part in each.log.segments if part.size_bytes)
+    """Yields the log name and the metadata of each segment that has data."""
+    for partition in shard.partitions:
+        for segment in partition.log.segments:
+            if segment.size_bytes:
+                yield partition.log_name, segment
 
 
 def _segment_file_name(group: int, log: str, segment: Segment) -> str:

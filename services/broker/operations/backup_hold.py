@@ -28,8 +28,11 @@ class ClusterHold:
         self._clock = clock
         self._duration_ms = duration_ms
         self._held_until_s: dict[str, float] = {}
+        """The time until which each broker is certainly held, by node name."""
         self._has_expired = False
+        """Whether a broker's hold may have ended before its renewal arrived."""
         self._markers: dict[PeerReplicaHost, bytes] = {}
+        """The transfer marker of each broker at the start of the hold. It must be the same at the end."""
         self._lacks_markers = False
         """Whether no broker returned a marker because those that responded run release 0.4 or an earlier one."""
 
@@ -41,13 +44,14 @@ class ClusterHold:
             holders = await _call_all(self._members, self._extend)
             responses = await _call_all([*holders], _read_marker)
             self._markers = {member: marker for member, marker in responses.items() if marker}
-            self._lacks_markers = bool(holders) and len(responses) == len(holders) and not self._markers
+            have_all_responded = bool(holders) and len(responses) == len(holders)
+            self._lacks_markers = have_all_responded and not self._markers
             yield
         finally:
             for renewal in renewals:
                 renewal.cancel()
             await asyncio.gather(*renewals, return_exceptions=True)
-            await _call_all(self._members, lambda member: _hold(member, 0))
+            await _call_all(self._members, lambda member: _hold(member, for_ms=0))
 
     async def is_intact(self) -> bool:
         """Returns whether nothing has passed between shards since the start of the block in which it is called."""
@@ -65,7 +69,8 @@ class ClusterHold:
     async def _extend(self, member: PeerReplicaHost) -> None:
         began_s = self._clock.monotonic_s()
         await _hold(member, self._duration_ms)
-        self._has_expired |= self._clock.monotonic_s() >= self._held_until_s.get(member.node, float("inf"))
+        if self._clock.monotonic_s() >= self._held_until_s.get(member.node, float("inf")):
+            self._has_expired = True
         self._held_until_s[member.node] = began_s + self._duration_ms / 1000
 
 
@@ -93,7 +98,8 @@ async def _call_all(
 ) -> dict[PeerReplicaHost, ResultT]:
     """Calls the members concurrently, and returns the results of those that respond."""
     results: dict[PeerReplicaHost, ResultT] = {}
-    for member, result in zip(members, await asyncio.gather(*map(call, members), return_exceptions=True), strict=True):
+    outcomes = await asyncio.gather(*map(call, members), return_exceptions=True)
+    for member, result in zip(members, outcomes, strict=True):
         if not isinstance(result, BaseException):
             results[member] = result
         elif not isinstance(result, grpc.aio.AioRpcError):

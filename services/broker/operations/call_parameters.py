@@ -41,7 +41,9 @@ def resource_path(collection: str, name: str) -> str:
 async def request_search(context: CallContext, target: str, body: object = None) -> Any:
     """Calls a search method, for which a broker of the previous release has no route. Raises HttpError."""
     try:
-        return await (context.api.request(target) if body is None else context.api.query(target, body))
+        if body is None:
+            return await context.api.request(target)
+        return await context.api.query(target, body)
     except HttpError as error:
         if (error.status, error.message) not in _NO_ROUTE_ERRORS:
             raise
@@ -56,13 +58,16 @@ async def list_by_name(
     if asked.cursor:
         query["after"] = asked.cursor.removeprefix(_AFTER)
     try:
-        items = (await context.api.request(f"/v1/broker/{collection}?{urlencode(query, quote_via=quote)}"))[collection]
+        response = await context.api.request(f"/v1/broker/{collection}?{urlencode(query, quote_via=quote)}")
     except HttpError as error:
         if error.status != 403:
             raise
         return await _find_without_listing(collection, asked.contains, describe)
+    by_name = {}
+    for item in response[collection]:
+        name = item if isinstance(item, str) else item["name"]
+        by_name[name] = item
     # A broker of the previous release ignores the query, and returns all items.
-    by_name = {each if isinstance(each, str) else each["name"]: each for each in items}
     names = sorted(name for name in by_name if asked.contains in name and _AFTER + name > asked.cursor)
     cursor = _AFTER + names[asked.limit - 1] if len(names) > asked.limit else ""
     return ListPage([by_name[name] for name in names[: asked.limit]], cursor)
@@ -81,4 +86,6 @@ async def _find_without_listing(collection: str, name: str, describe: Callable[[
 def page_of(rows: Sequence[Any], cursor: str, limit: int, note: str = "") -> ListPage[Any]:
     """Returns a part of a list that the API returns whole. The cursor is an index."""
     start = int(cursor or 0)
-    return ListPage(rows[start : start + limit], str(start + limit) if start + limit < len(rows) else "", note=note)
+    end = start + limit
+    next_cursor = str(end) if end < len(rows) else ""
+    return ListPage(rows[start:end], next_cursor, note=note)

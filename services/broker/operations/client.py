@@ -29,7 +29,7 @@ TRANSIENT = frozenset(
         ErrorCode.KAFKA_STORAGE_ERROR,
     )
 )
-_NAMED = {"earliest": EARLIEST, "latest": LATEST}
+_NAMED_TIMESTAMPS = {"earliest": EARLIEST, "latest": LATEST}
 
 ResultT = TypeVar("ResultT")
 P = ParamSpec("P")
@@ -49,8 +49,8 @@ def retry_transient_errors(attempt: Callable[P, Awaitable[ResultT]]) -> Callable
                 return await attempt(*args, **kwargs)
             except ClusterUnreachableError:
                 raise
-            except (NoResponseError, BrokerResponseError) as problem:
-                is_permanent = isinstance(problem, BrokerResponseError) and problem.code not in TRANSIENT
+            except (NoResponseError, BrokerResponseError) as error:
+                is_permanent = isinstance(error, BrokerResponseError) and error.code not in TRANSIENT
                 if is_permanent or loop.time() > deadline_s:
                     raise
             await asyncio.sleep(RETRY_S)
@@ -77,11 +77,14 @@ class BrokerClient(KafkaClient):
     ) -> list[MessageT]:
         """Sends each leader of the topic (or of `partitions`) a request for the partitions that it leads."""
         by_leader = defaultdict(list)
-        for each in (await self.topic_metadata([topic]))[0].partitions:
-            if partitions is None or each.partition_index in partitions:
-                self.raise_for_error(each.error_code, f"partition {each.partition_index} of {topic}")
-                by_leader[each.leader_id].append(each.partition_index)
-        return await asyncio.gather(*(self.call(make_request(led), leader) for leader, led in by_leader.items()))
+        metadata = await self.topic_metadata([topic])
+        for partition in metadata[0].partitions:
+            index = partition.partition_index
+            if partitions is None or index in partitions:
+                self.raise_for_error(partition.error_code, f"partition {index} of {topic}")
+                by_leader[partition.leader_id].append(index)
+        calls = (self.call(make_request(indexes), leader) for leader, indexes in by_leader.items())
+        return await asyncio.gather(*calls)
 
 
 @retry_transient_errors
@@ -89,20 +92,22 @@ async def fetch_offsets_for_timestamp(client: BrokerClient, topic: str, time: in
     """Returns the offset of each partition at a timestamp."""
 
     def build_request(partitions: list[int]) -> ListOffsetsRequest:
-        asked = [ListOffsetsRequest.Partition(each, timestamp=time) for each in partitions]
-        return ListOffsetsRequest(-1, topics=[ByTopic(topic, asked)])
+        entries = [ListOffsetsRequest.Partition(index, timestamp=time) for index in partitions]
+        return ListOffsetsRequest(replica_id=-1, topics=[ByTopic(topic, entries)])
 
-    answers = await client.call_partition_leaders(topic, build_request)
-    found = [each for answer in answers for each in answer.topics[0].partitions]
-    for each in found:
-        client.raise_for_error(each.error_code)
-    return {each.partition_index: each.offset for each in found}
+    offsets = {}
+    for response in await client.call_partition_leaders(topic, build_request):
+        for partition in response.topics[0].partitions:
+            client.raise_for_error(partition.error_code)
+            offsets[partition.partition_index] = partition.offset
+    return offsets
 
 
 async def resolve_offsets(client: BrokerClient, topic: str, text: str) -> dict[int, int]:
     """Resolves `earliest`, `latest` or a number to an offset for each partition. Raises OperatorError."""
-    if text in _NAMED:
-        return await fetch_offsets_for_timestamp(client, topic, _NAMED[text])
+    if text in _NAMED_TIMESTAMPS:
+        return await fetch_offsets_for_timestamp(client, topic, _NAMED_TIMESTAMPS[text])
     if not (text.isascii() and text.isdigit()):
         raise OperatorError(f"{text!r} must be earliest, latest or an offset", 2)
-    return dict.fromkeys(await fetch_offsets_for_timestamp(client, topic, LATEST), int(text))
+    end_offsets = await fetch_offsets_for_timestamp(client, topic, LATEST)
+    return dict.fromkeys(end_offsets, int(text))

@@ -83,16 +83,16 @@ class LineProducer:
             base_sequence=self._sequences[partition],
         )
         data = ByTopic(self._topic, [ProduceRequest.Partition(partition, batch)])
-        request = ProduceRequest(None, ACKS_ALL, 10_000, [data])
+        request = ProduceRequest(transactional_id=None, acks=ACKS_ALL, timeout_ms=10_000, topic_data=[data])
 
         @retry_transient_errors
         async def try_produce() -> None:
             if partition not in self._leaders:
                 (topic,) = await self._client.topic_metadata([self._topic])
-                self._leaders = {each.partition_index: each.leader_id for each in topic.partitions}
+                self._leaders = {entry.partition_index: entry.leader_id for entry in topic.partitions}
             try:
-                answer = await self._client.call(request, self._leaders[partition])
-                (written,) = answer.responses[0].partitions
+                response = await self._client.call(request, self._leaders[partition])
+                (written,) = response.responses[0].partitions
                 self._client.raise_for_error(written.error_code, written.error_message)
             except (BrokerResponseError, NoResponseError):
                 self._leaders = {}
@@ -104,19 +104,19 @@ class LineProducer:
 
 async def produce(client: BrokerClient, *, as_json: bool, topic: str, key: str | None) -> None:
     """Produces one record per input line, partitioned by key as in librdkafka, or round-robin without a key."""
-    (found,) = await client.topic_metadata([topic])
-    count = len(found.partitions)
+    (metadata,) = await client.topic_metadata([topic])
+    partition_count = len(metadata.partitions)
 
     @retry_transient_errors
     async def init_producer_id() -> InitProducerIdResponse:
-        answer = await client.call(InitProducerIdRequest(transaction_timeout_ms=60_000))
-        client.raise_for_error(answer.error_code)
-        return answer
+        response = await client.call(InitProducerIdRequest(transaction_timeout_ms=60_000))
+        client.raise_for_error(response.error_code)
+        return response
 
     producer = LineProducer(client, topic, await init_producer_id())
     meter = ProgressMeter("wrote", client.clock)
     round_robin = 0
-    rest = b""
+    partial_line = b""
     separator = key.encode() if key is not None else None
 
     async def produce_lines(lines: Sequence[bytes], round_robin: int) -> int:
@@ -124,20 +124,20 @@ async def produce(client: BrokerClient, *, as_json: bool, topic: str, key: str |
         now_ms = int(client.clock.wall_s() * 1000)
         by_partition = defaultdict(list)
         for line in lines:
-            name, found, value = line.partition(separator) if separator else (b"", b"", line)
-            if found:
-                by_partition[zlib.crc32(name) % count].append(KafkaRecord(name, value, now_ms))
+            if separator and separator in line:
+                record_key, _, value = line.partition(separator)
+                by_partition[zlib.crc32(record_key) % partition_count].append(KafkaRecord(record_key, value, now_ms))
             else:
-                by_partition[round_robin % count].append(KafkaRecord(None, line, now_ms))
+                by_partition[round_robin % partition_count].append(KafkaRecord(None, line, now_ms))
         await asyncio.gather(*[producer.write(partition, records) for partition, records in by_partition.items()])
         meter.add(len(lines), sum(map(len, lines)))
         return round_robin + 1
 
     # This read blocks the event loop, which has nothing else to do until more lines arrive.
     while chunk := os.read(sys.stdin.fileno(), CHUNK_BYTES):
-        *lines, rest = (rest + chunk).split(b"\n")
+        *lines, partial_line = (partial_line + chunk).split(b"\n")
         round_robin = await produce_lines(lines, round_robin)
-    await produce_lines([rest] if rest else [], round_robin)
+    await produce_lines([partial_line] if partial_line else [], round_robin)
     if as_json:
         print(json.dumps({"topic": topic, "records": meter.records, "bytes": meter.bytes, "seconds": meter.elapsed_s}))
     else:
@@ -151,24 +151,26 @@ async def consume(
     ends = await fetch_offsets_for_timestamp(client, topic, LATEST)
     positions = await resolve_offsets(client, topic, start)
     meter = ProgressMeter("read", client.clock)
-    unread = 0
+    undecodable_batches = 0
     while count is None or meter.records < count:
-        wanted = {partition: at for partition, at in positions.items() if follow or at < ends[partition]}
+        wanted = {partition: offset for partition, offset in positions.items() if follow or offset < ends[partition]}
         if not wanted:
             break
-        for partition, data in (await _fetch_batches(client, topic, wanted)).items():
+        fetched = await _fetch_batches(client, topic, wanted)
+        for partition, data in fetched.items():
             for header, position in iter_batches(data):
                 last = header.base_offset + header.last_offset_delta
                 try:
                     records = [] if header.is_control else decode_batch(data[position : position + header.size])
                 except MalformedMessage as error:
-                    unread += 1
+                    undecodable_batches += 1
                     where = f"partition {partition}, offsets {header.base_offset} to {last}"
                     print(f"{where}: skipped, cannot be decoded: {error}", file=sys.stderr)
                     records = []
                 # A batch may start before the requested offset.
                 records = [record for record in records if record.offset >= positions[partition]]
-                records = records[: None if count is None else count - meter.records]
+                if count is not None:
+                    records = records[: count - meter.records]
                 for record in records:
                     _print_record(topic, partition, record, as_json=as_json)
                 positions[partition] = last + 1
@@ -176,8 +178,8 @@ async def consume(
         sys.stdout.flush()
     if not as_json:
         meter.finish()
-    if unread:
-        raise OperatorError(f"{unread} batches could not be read")
+    if undecodable_batches:
+        raise OperatorError(f"{undecodable_batches} batches could not be read")
 
 
 @retry_transient_errors
@@ -185,19 +187,20 @@ async def _fetch_batches(client: BrokerClient, topic: str, positions: dict[int, 
     """Fetches record batches from `positions` (the offset of each partition) and returns them by partition."""
 
     def build_request(partitions: list[int]) -> FetchRequest:
-        asked = [
-            FetchRequest.Topic.Partition(each, fetch_offset=positions[each], partition_max_bytes=FETCH_BYTES_MAX)
-            for each in partitions
+        entries = [
+            FetchRequest.Topic.Partition(index, fetch_offset=positions[index], partition_max_bytes=FETCH_BYTES_MAX)
+            for index in partitions
         ]
-        topics = [FetchRequest.Topic(topic, partitions=asked)]
+        topics = [FetchRequest.Topic(topic, partitions=entries)]
         return FetchRequest(max_wait_ms=WAIT_MS, min_bytes=1, max_bytes=FETCH_BYTES_MAX, topics=topics)
 
     data = {}
-    for answer in await client.call_partition_leaders(topic, build_request, positions):
-        client.raise_for_error(answer.error_code)
-        for each in [each for response in answer.responses for each in response.partitions]:
-            client.raise_for_error(each.error_code, f"partition {each.partition_index}")
-            data[each.partition_index] = b"".join(each.records)
+    for response in await client.call_partition_leaders(topic, build_request, positions):
+        client.raise_for_error(response.error_code)
+        for topic_response in response.responses:
+            for partition in topic_response.partitions:
+                client.raise_for_error(partition.error_code, f"partition {partition.partition_index}")
+                data[partition.partition_index] = b"".join(partition.records)
     return data
 
 
@@ -205,7 +208,7 @@ def _print_record(topic: str, partition: int, record: KafkaRecord, *, as_json: b
     if not as_json:
         sys.stdout.buffer.write((record.value or b"") + b"\n")
         return
-    shown = {
+    fields = {
         "topic": topic,
         "partition": partition,
         "offset": record.offset,
@@ -214,7 +217,7 @@ def _print_record(topic: str, partition: int, record: KafkaRecord, *, as_json: b
         "value": _decode_text(record.value),
         "headers": [[name, _decode_text(value)] for name, value in record.headers],
     }
-    print(json.dumps(shown))
+    print(json.dumps(fields))
 
 
 def _decode_text(data: bytes | None) -> str | None:

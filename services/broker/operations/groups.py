@@ -36,9 +36,9 @@ async def _list_group_states(client: BrokerClient) -> list[tuple[str, str]]:
     await client.topic_metadata([])
     groups = []
     for broker in client.brokers:
-        answer = await client.call(ListGroupsRequest(), broker)
-        client.raise_for_error(answer.error_code)
-        groups += [(group.group_id, group.group_state) for group in answer.groups]
+        response = await client.call(ListGroupsRequest(), broker)
+        client.raise_for_error(response.error_code)
+        groups += [(group.group_id, group.group_state) for group in response.groups]
     return groups
 
 
@@ -58,21 +58,19 @@ async def _fetch_group_and_offsets(
 async def describe(client: BrokerClient, *, as_json: bool, name: str) -> None:
     """Prints a group's members, and its committed offset and lag in each partition."""
     group, offsets = await _fetch_group_and_offsets(client, name)
-    owners = {
-        (topic, partition): member.client_id
-        for member in group.members
-        for topic, partitions in (assigned_partitions(member.member_assignment) or {}).items()
-        for partition in partitions
-    }
+    owners = {}
+    for member in group.members:
+        assignment = assigned_partitions(member.member_assignment) or {}
+        for topic, partitions in assignment.items():
+            for partition in partitions:
+                owners[topic, partition] = member.client_id
     committed = {
-        (topic.name, each.partition_index): each.committed_offset
+        (topic.name, partition.partition_index): partition.committed_offset
         for topic in offsets.topics
-        for each in topic.partitions
+        for partition in topic.partitions
     }
-    ends = {
-        topic: await fetch_offsets_for_timestamp(client, topic, LATEST)
-        for topic in {topic for topic, _ in (*owners, *committed)}
-    }
+    topics = {topic for topic, _ in (*owners, *committed)}
+    ends = {topic: await fetch_offsets_for_timestamp(client, topic, LATEST) for topic in topics}
     rows = []
     for topic, partition in sorted({*owners, *committed}):
         offset = committed.get((topic, partition), -1)
@@ -101,14 +99,14 @@ async def describe(client: BrokerClient, *, as_json: bool, name: str) -> None:
 async def reset(client: BrokerClient, *, as_json: bool, name: str, topic: str, to: str) -> None:
     """Resets a consumer group's committed offsets. The broker rejects this while the group has members."""
     offsets = await resolve_offsets(client, topic, to)
-    commits = [OffsetCommitRequest.Partition(*offset, committed_metadata="") for offset in offsets.items()]
+    commits = [OffsetCommitRequest.Partition(index, offset, committed_metadata="") for index, offset in offsets.items()]
     request = OffsetCommitRequest(name, topics=[ByTopic(topic, commits)])
 
     @retry_transient_errors
     async def commit() -> None:
-        answer = await client.call(request, await client.find_coordinator(name))
-        for each in answer.topics[0].partitions:
-            client.raise_for_error(each.error_code, f"cannot reset {name}; check that it has no members")
+        response = await client.call(request, await client.find_coordinator(name))
+        for partition in response.topics[0].partitions:
+            client.raise_for_error(partition.error_code, f"cannot reset {name}; check that it has no members")
 
     await commit()
     await describe(client, as_json=as_json, name=name)
@@ -119,8 +117,8 @@ async def delete(client: BrokerClient, *, as_json: bool, names: Sequence[str]) -
 
     @retry_transient_errors
     async def delete_one(name: str) -> None:
-        answer = await client.call(DeleteGroupsRequest([name]), await client.find_coordinator(name))
-        client.raise_for_error(answer.results[0].error_code, name)
+        response = await client.call(DeleteGroupsRequest([name]), await client.find_coordinator(name))
+        client.raise_for_error(response.results[0].error_code, name)
 
     for name in names:
         await delete_one(name)

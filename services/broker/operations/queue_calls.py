@@ -64,13 +64,13 @@ async def _request(context: CallContext, queue: str, suffix: str = "", body: obj
     return await context.api.request(resource_path("queues", queue) + suffix, body)
 
 
-async def _list_queues(context: CallContext, asked: ListNames) -> ListPage[Any]:
-    page = await list_by_name(context, "queues", asked, partial(_request, context))
-    return replace(page, rows=[each | {"tags": {}, "move_tasks": []} for each in page.rows])
+async def _list_queues(context: CallContext, params: ListNames) -> ListPage[Any]:
+    page = await list_by_name(context, "queues", params, partial(_request, context))
+    return replace(page, rows=[row | {"tags": {}, "move_tasks": []} for row in page.rows])
 
 
-async def _describe(context: CallContext, asked: _Queue) -> Any:
-    return await _request(context, asked.queue)
+async def _describe(context: CallContext, params: _Queue) -> Any:
+    return await _request(context, params.queue)
 
 
 async def _find_messages(context: CallContext, queue: str, **query: object) -> Any:
@@ -79,86 +79,88 @@ async def _find_messages(context: CallContext, queue: str, **query: object) -> A
     )
 
 
-async def _list_messages(context: CallContext, asked: _ListMessages) -> ListPage[Any]:
-    found = await _find_messages(
+async def _list_messages(context: CallContext, params: _ListMessages) -> ListPage[Any]:
+    response = await _find_messages(
         context,
-        asked.queue,
-        first_id=asked.cursor or 0,
-        limit=asked.limit,
+        params.queue,
+        first_id=params.cursor or 0,
+        limit=params.limit,
         excerpt_bytes=PREVIEW_BYTES,
-        contains=b64encode(asked.contains),
-        state=asked.state,
+        contains=b64encode(params.contains),
+        state=params.state,
     )
-    return ListPage(found["messages"], found.get("next_id", ""), found["scanned"])
+    return ListPage(response["messages"], response.get("next_id", ""), response["scanned"])
 
 
-async def _get_message(context: CallContext, asked: _Message) -> Any:
-    found = await _find_messages(context, asked.queue, first_id=asked.id, limit=1, excerpt_bytes=VALUE_BYTES_MAX)
-    if not found["messages"] or int(found["messages"][0]["id"]) != int(asked.id):
-        raise HttpError(404, f"message {asked.id} is no longer in the queue")
-    return found["messages"][0]
+async def _get_message(context: CallContext, params: _Message) -> Any:
+    response = await _find_messages(context, params.queue, first_id=params.id, limit=1, excerpt_bytes=VALUE_BYTES_MAX)
+    if not response["messages"] or int(response["messages"][0]["id"]) != int(params.id):
+        raise HttpError(404, f"message {params.id} is no longer in the queue")
+    return response["messages"][0]
 
 
-def _to_sqs_message(asked: _Send) -> OutgoingMessage:
+def _to_sqs_message(params: _Send) -> OutgoingMessage:
     """Returns the parameters of SendMessage. An attribute is binary if it cannot be a string. Raises HttpError."""
     from services.broker.api.sqs import messages  # It loads the server's modules, which only Send needs.
 
-    if (body := messages.as_text(asked.body)) is None:
+    if (body := messages.as_text(params.body)) is None:
         raise HttpError(400, "the body of an SQS message must be UTF-8 text without control characters")
-    attributes = {
-        each.name: AttributeValue("Binary", binary_value=each.value)
-        if (text := messages.as_text(each.value)) is None
-        else AttributeValue("String", text)
-        for each in asked.headers
-    }
-    if len(attributes) < len(asked.headers):
+    attributes = {}
+    for header in params.headers:
+        text = messages.as_text(header.value)
+        if text is None:
+            attributes[header.name] = AttributeValue("Binary", binary_value=header.value)
+        else:
+            attributes[header.name] = AttributeValue("String", text)
+    if len(attributes) < len(params.headers):
         raise HttpError(400, "the attributes of an SQS message must have different names")
     message = OutgoingMessage(
         message_body=body,
         message_attributes=attributes,
-        message_group_id=asked.group or None,
-        message_deduplication_id=asked.deduplication_id or None,
-        delay_seconds=asked.delay_s,
+        message_group_id=params.group or None,
+        message_deduplication_id=params.deduplication_id or None,
+        delay_seconds=params.delay_s,
     )
     try:
-        if asked.api == "sqs":  # The broker ignores the parameters that a standard queue does not support.
+        if params.api == "sqs":  # The broker ignores the parameters that a standard queue does not support.
             messages.validate_for_standard_queue(message)
     except AwsError as error:
         raise HttpError(400, error.message) from None
     return message
 
 
-def _send_request(asked: _Send) -> dict[str, object]:
+def _send_request(params: _Send) -> dict[str, object]:
     """Returns the body of `Queues.Send`. Raises HttpError."""
-    message: dict[str, object] = {"group": asked.group, "deduplication_id": asked.deduplication_id}
-    if asked.api != "grpc":
-        sqs = _to_sqs_message(asked)
-        if asked.api == "sqs_fifo" or asked.delay_s is None:  # `sqs_messages` have no delay.
+    message: dict[str, object] = {"group": params.group, "deduplication_id": params.deduplication_id}
+    if params.api != "grpc":
+        sqs = _to_sqs_message(params)
+        if params.api == "sqs_fifo" or params.delay_s is None:  # `sqs_messages` have no delay.
             attributes = [
-                {"name": each.name, "data_type": sqs.message_attributes[each.name].data_type, "value": each.value}
-                for each in asked.headers
+                {"name": header.name, "data_type": sqs.message_attributes[header.name].data_type, "value": header.value}
+                for header in params.headers
             ]
             return {"sqs_messages": [message | {"body": sqs.message_body, "attributes": attributes}]}
-    delay_ms = 0 if asked.delay_s is None else max(1, 1000 * asked.delay_s)  # 0 selects the queue's default delay.
-    message |= {"body": asked.body, "headers": asked.headers, "delay_ms": delay_ms}
-    return {"messages": [message], "sqs_rules": asked.api == "sqs"}
+    delay_ms = 0 if params.delay_s is None else max(1, 1000 * params.delay_s)  # 0 selects the queue's default delay.
+    message |= {"body": params.body, "headers": params.headers, "delay_ms": delay_ms}
+    return {"messages": [message], "sqs_rules": params.api == "sqs"}
 
 
-async def _send(context: CallContext, asked: _Send) -> Any:
+async def _send(context: CallContext, params: _Send) -> Any:
     """Sends a message, and returns its ID."""
-    return (await _request(context, asked.queue, "/messages", _send_request(asked)))["ids"][0]
+    response = await _request(context, params.queue, "/messages", _send_request(params))
+    return response["ids"][0]
 
 
-async def _redrive(context: CallContext, asked: _Redrive) -> Any:
-    return await _request(context, asked.queue, "/redrive", {"ids": asked.ids})
+async def _redrive(context: CallContext, params: _Redrive) -> Any:
+    return await _request(context, params.queue, "/redrive", {"ids": params.ids})
 
 
-async def _move_to_sources(context: CallContext, asked: _Queue) -> Any:
-    return await _request(context, asked.queue, "/move", {})
+async def _move_to_sources(context: CallContext, params: _Queue) -> Any:
+    return await _request(context, params.queue, "/move", {})
 
 
-async def _purge(context: CallContext, asked: _Purge) -> Any:
-    return await _request(context, asked.queue, "/purge", {"dead": asked.dead})
+async def _purge(context: CallContext, params: _Purge) -> Any:
+    return await _request(context, params.queue, "/purge", {"dead": params.dead})
 
 
 QUEUE_CALLS = {

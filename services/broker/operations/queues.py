@@ -12,6 +12,7 @@ from plugin.errors import OperatorError
 from runtime.terminal import escape_unprintable, format_elapsed, print_rows
 
 BATCH_MESSAGES = 100
+FOLLOW_WAIT_MS = 20_000
 
 
 def _print_result(as_json: bool, text: str, **fields: object) -> None:
@@ -49,10 +50,13 @@ async def create(
 async def show_all(queues: Queues, *, as_json: bool) -> None:
     """Prints one row per queue."""
     columns = ("name", "ready", "leased", "delayed", "behind", "dead", "oldest_ms")
-    found = (await call_with_retries(queues.stub.List, ListQueuesRequest())).queues
-    rows: list[dict[str, object]] = [{column: getattr(each, column) for column in columns} for each in found]
-    for row, each in zip(rows, () if as_json else found, strict=False):
-        row["oldest_ms"] = format_elapsed(each.oldest_ms / 1000) if each.ready else None
+    response = await call_with_retries(queues.stub.List, ListQueuesRequest())
+    rows = []
+    for queue in response.queues:
+        row: dict[str, object] = {column: getattr(queue, column) for column in columns}
+        if not as_json:
+            row["oldest_ms"] = format_elapsed(queue.oldest_ms / 1000) if queue.ready else None
+        rows.append(row)
     heads = ("QUEUE", "READY", "LEASED", "DELAYED", "BEHIND GROUP", "DEAD", "OLDEST")
     print_rows(rows, as_json=as_json, heads=heads)
 
@@ -81,10 +85,12 @@ async def send(
 
 async def receive(queues: Queues, *, as_json: bool, name: str, count: int | None, follow: bool) -> None:
     """Receives messages from a queue, prints them, and then acknowledges them."""
-    left = count
-    while left is None or left > 0:
-        request = ReceiveRequest(queue=name, count=min(left or BATCH_MESSAGES, BATCH_MESSAGES), wait_ms=20_000 * follow)
-        messages = (await call_with_retries(queues.stub.Receive, request, wait_s=20.0)).messages
+    remaining = count
+    while remaining is None or remaining > 0:
+        batch_size = BATCH_MESSAGES if remaining is None else min(remaining, BATCH_MESSAGES)
+        request = ReceiveRequest(queue=name, count=batch_size, wait_ms=FOLLOW_WAIT_MS if follow else 0)
+        response = await call_with_retries(queues.stub.Receive, request, wait_s=FOLLOW_WAIT_MS / 1000)
+        messages = response.messages
         if not messages:
             if not follow:
                 return
@@ -95,7 +101,8 @@ async def receive(queues: Queues, *, as_json: bool, name: str, count: int | None
         sys.stdout.flush()
         receipts = [Receipt(id=message.id, lease=message.lease, queue_id=message.queue_id) for message in messages]
         await call_with_retries(queues.stub.Acknowledge, AcknowledgeRequest(queue=name, receipts=receipts))
-        left = None if left is None else left - len(messages)
+        if remaining is not None:
+            remaining -= len(messages)
 
 
 async def peek(queues: Queues, *, as_json: bool, name: str, count: int) -> None:
@@ -117,7 +124,9 @@ def _print_message(
     if as_json:
         decoded = {name: value.decode(errors="replace") for name, value in headers.items()}
         fields = {"id": number, "body": text, "headers": decoded, "deliveries": deliveries}
-        print(json.dumps(fields | ({"reason": reason} if reason else {})))
+        if reason:
+            fields["reason"] = reason
+        print(json.dumps(fields))
     elif reason:
         print(f"{number}\t{escape_unprintable(reason)}\t{escape_unprintable(text)}")
     else:
@@ -150,14 +159,17 @@ async def cancel_move(queues: Queues, *, as_json: bool, name: str) -> None:
 
 async def tag(queues: Queues, *, as_json: bool, name: str, tags: Sequence[str], remove: Sequence[str]) -> None:
     """Sets and removes tags, and then prints all tags of the queue."""
-    if invalid := [each for each in tags if "=" not in each]:
-        raise OperatorError(f"the tag {invalid[0]!r} has no value; use NAME=VALUE", code=2)
+    new_tags = {}
+    for text in tags:
+        key, equals, value = text.partition("=")
+        if not equals:
+            raise OperatorError(f"the tag {text!r} has no value; use NAME=VALUE", code=2)
+        new_tags[key] = value
     queue = queues.queue(name)
     if tags or remove:
-        await queue.tag(dict(each.partition("=")[::2] for each in tags), remove=remove)
-    rows: list[dict[str, object]] = [
-        {"name": key, "value": value} for key, value in sorted((await queue.tags()).items())
-    ]
+        await queue.tag(new_tags, remove=remove)
+    current_tags = await queue.tags()
+    rows: list[dict[str, object]] = [{"name": key, "value": value} for key, value in sorted(current_tags.items())]
     print_rows(rows, as_json=as_json, heads=("NAME", "VALUE"))
 
 

@@ -37,7 +37,8 @@ _QUEUE_NAME = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo")
 def validate(resource: Resource) -> None:
     """Raises ValueError if the name or an option of a queue or topic is invalid."""
     if isinstance(resource, Topic):
-        if reason := name_validation_error(resource.name) or config_validation_error(dict(_configs(resource.config))):
+        reason = name_validation_error(resource.name) or config_validation_error(dict(_configs(resource.config)))
+        if reason:
             raise ValueError(reason)
         return
     assert isinstance(resource, Queue)
@@ -84,8 +85,10 @@ def _configs(table: Mapping[str, object], prefix: str = "") -> Iterator[tuple[st
     for key, value in table.items():
         if isinstance(value, dict):
             yield from _configs(value, f"{prefix}{key}.")
+        elif isinstance(value, list):
+            yield prefix + key, ",".join(map(_text, value))
         else:
-            yield prefix + key, ",".join(map(_text, value)) if isinstance(value, list) else _text(value)
+            yield prefix + key, _text(value)
 
 
 async def _create_queue(http: HttpClient, variables: Mapping[str, str], queue: Queue) -> None:
@@ -119,19 +122,22 @@ async def _call_sqs(http: HttpClient, variables: Mapping[str, str], action: str,
             return
         if response.status < 500 or time.monotonic() > deadline_s:
             error = json.loads(content) if content.startswith(b"{") else {}
-            raise AwsError(
-                error.get("__type", "").rpartition("#")[2], error.get("message", f"status {response.status}")
-            )
+            _, _, code = error.get("__type", "").rpartition("#")
+            raise AwsError(code, error.get("message", f"status {response.status}"))
         await asyncio.sleep(RETRY_S)
 
 
 @retry_transient_errors
 async def _create_topic(client: BrokerClient, topic: Topic) -> None:
+    """Creates a topic. If it exists, applies the configuration and adds the missing partitions."""
     configs = list(_configs(topic.config))
-    new = CreateTopicsRequest.Topic(
-        topic.name, topic.partitions or -1, -1, configs=[ConfigValue(*pair) for pair in configs]
+    new_topic = CreateTopicsRequest.Topic(
+        topic.name,
+        num_partitions=topic.partitions or -1,
+        replication_factor=-1,
+        configs=[ConfigValue(key, value) for key, value in configs],
     )
-    (created,) = (await client.call(CreateTopicsRequest([new]))).topics
+    (created,) = (await client.call(CreateTopicsRequest([new_topic]))).topics
     if created.error_code != ErrorCode.TOPIC_ALREADY_EXISTS:
         client.raise_for_error(created.error_code, created.error_message)
         return
@@ -141,7 +147,10 @@ async def _create_topic(client: BrokerClient, topic: Topic) -> None:
         request = IncrementalAlterConfigsRequest([resource(ResourceType.TOPIC, topic.name, changes)])
         (altered,) = (await client.call(request)).responses
         client.raise_for_error(altered.error_code, altered.error_message)
-    if topic.partitions and topic.partitions > len((await client.topic_metadata([topic.name]))[0].partitions):
-        more = CreatePartitionsRequest([CreatePartitionsRequest.Topic(topic.name, topic.partitions)], timeout_ms=10_000)
-        (added,) = (await client.call(more)).results
+    if not topic.partitions:
+        return
+    metadata = await client.topic_metadata([topic.name])
+    if topic.partitions > len(metadata[0].partitions):
+        extension = CreatePartitionsRequest.Topic(topic.name, topic.partitions)
+        (added,) = (await client.call(CreatePartitionsRequest([extension], timeout_ms=10_000))).results
         client.raise_for_error(added.error_code, added.error_message)

@@ -52,7 +52,9 @@ class SqsWorkload:
 
     async def create_queues(self) -> None:
         for queue, checker in self._checkers.items():
-            attributes = {"VisibilityTimeout": str(VISIBILITY_S)} | ({"FifoQueue": "true"} if checker.is_fifo else {})
+            attributes = {"VisibilityTimeout": str(VISIBILITY_S)}
+            if checker.is_fifo:
+                attributes["FifoQueue"] = "true"
             await self._call_until_success("CreateQueue", QueueName=queue, Attributes=attributes)
 
     def clients(self) -> list[Coroutine[Any, Any, None]]:
@@ -102,12 +104,14 @@ class SqsWorkload:
         deletions = checker.deletions
         response = await self._call("ReceiveMessage", QueueUrl=queue, MaxNumberOfMessages=10, WaitTimeSeconds=1)
         messages = (response or {}).get("Messages", [])
-        keys = checker.received([each["Body"] for each in messages], deletions)
+        keys = checker.received([message["Body"] for message in messages], deletions)
         if abandon or not keys:
             return
         for key in keys:
             checker.delete_started(key)
-        entries = [{"Id": str(index), "ReceiptHandle": each["ReceiptHandle"]} for index, each in enumerate(messages)]
+        entries = [
+            {"Id": str(index), "ReceiptHandle": message["ReceiptHandle"]} for index, message in enumerate(messages)
+        ]
         response = await self._call("DeleteMessageBatch", QueueUrl=queue, Entries=entries)
         for entry in (response or {}).get("Successful", []):
             checker.delete_acknowledged(keys[int(entry["Id"])])

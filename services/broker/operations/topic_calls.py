@@ -95,13 +95,13 @@ async def _describe_topic(context: CallContext, name: str) -> Any:
     return await context.api.request(resource_path("topics", name))
 
 
-async def _list_topics(context: CallContext, asked: ListNames) -> ListPage[Any]:
-    page = await list_by_name(context, "topics", asked, partial(_describe_topic, context))
+async def _list_topics(context: CallContext, params: ListNames) -> ListPage[Any]:
+    page = await list_by_name(context, "topics", params, partial(_describe_topic, context))
     rows = [
         {
             "name": topic["name"],
             "partitions": len(topic["partitions"]),
-            "offsets": sum(int(each["end"]) - int(each["start"]) for each in topic["partitions"]),
+            "offsets": sum(int(partition["end"]) - int(partition["start"]) for partition in topic["partitions"]),
             "configs": topic["configs"],
         }
         for topic in page.rows
@@ -109,68 +109,72 @@ async def _list_topics(context: CallContext, asked: ListNames) -> ListPage[Any]:
     return replace(page, rows=rows)
 
 
-async def _list_partitions(context: CallContext, asked: _ListPartitions) -> ListPage[Any]:
-    return page_of((await _describe_topic(context, asked.topic))["partitions"], asked.cursor, asked.limit)
+async def _list_partitions(context: CallContext, params: _ListPartitions) -> ListPage[Any]:
+    topic = await _describe_topic(context, params.topic)
+    return page_of(topic["partitions"], params.cursor, params.limit)
 
 
 async def _search(context: CallContext, topic: str, request: dict[str, object]) -> Any:
     return await request_search(context, resource_path("topics", topic) + "/search", request)
 
 
-async def _list_records(context: CallContext, asked: _ListRecords) -> _RecordPage:
-    if asked.offset and asked.timestamp_ms is not None:
+async def _list_records(context: CallContext, params: _ListRecords) -> _RecordPage:
+    if params.offset and params.timestamp_ms is not None:
         raise HttpError(400, "enter either an offset or a time")
     try:
-        positions = msgspec.json.decode(asked.cursor or "{}", type=dict[Number, Number])
+        positions = msgspec.json.decode(params.cursor or "{}", type=dict[Number, Number])
     except msgspec.DecodeError:
         raise HttpError(400, "the cursor is invalid") from None
     request: dict[str, object] = {
-        "partitions": [] if asked.partition is None else [asked.partition],
-        "newest_first": asked.newest_first,
+        "partitions": [] if params.partition is None else [params.partition],
+        "newest_first": params.newest_first,
         "positions": positions,
-        "start_offsets": asked.start_offsets,
-        "key_contains": asked.key,
-        "value_contains": asked.value,
-        "header_contains": asked.header,
-        "limit": asked.limit,
+        "start_offsets": params.start_offsets,
+        "key_contains": params.key,
+        "value_contains": params.value,
+        "header_contains": params.header,
+        "limit": params.limit,
         "excerpt_bytes": PREVIEW_BYTES,
     }
-    if asked.offset:
-        request["offset"] = asked.offset
-    elif asked.timestamp_ms is not None:
-        request["timestamp_ms"] = asked.timestamp_ms
-    found = await _search(context, asked.topic, request)
-    cursor = msgspec.json.encode(found["positions"]).decode() if found["positions"] else ""
+    if params.offset:
+        request["offset"] = params.offset
+    elif params.timestamp_ms is not None:
+        request["timestamp_ms"] = params.timestamp_ms
+    response = await _search(context, params.topic, request)
+    cursor = msgspec.json.encode(response["positions"]).decode() if response["positions"] else ""
     note = ""
-    is_backward_seek = asked.newest_first and asked.timestamp_ms is not None
-    if is_backward_seek and any(int(end) > LATE_OFFSETS_MAX for end in found["end_offsets"].values()):
+    is_backward_seek = params.newest_first and params.timestamp_ms is not None
+    if is_backward_seek and any(int(end) > LATE_OFFSETS_MAX for end in response["end_offsets"].values()):
         note = (
             f"A record can be missing if it was written over {LATE_OFFSETS_MAX:,} offsets after one with a later time."
         )
-    return _RecordPage(found["records"], cursor, int(found["scanned"]), note, end_offsets=found["end_offsets"])
+    return _RecordPage(response["records"], cursor, int(response["scanned"]), note, end_offsets=response["end_offsets"])
 
 
-async def _get_record(context: CallContext, asked: _GetRecord) -> Any:
-    request = {"partitions": [asked.partition], "offset": asked.offset, "limit": 1, "excerpt_bytes": VALUE_BYTES_MAX}
-    records = (await _search(context, asked.topic, request))["records"]
-    if not records or int(records[0]["offset"]) != int(asked.offset):
-        where = f"partition {asked.partition} has no record at offset {asked.offset}"
+async def _get_record(context: CallContext, params: _GetRecord) -> Any:
+    request = {"partitions": [params.partition], "offset": params.offset, "limit": 1, "excerpt_bytes": VALUE_BYTES_MAX}
+    records = (await _search(context, params.topic, request))["records"]
+    if not records or int(records[0]["offset"]) != int(params.offset):
+        where = f"partition {params.partition} has no record at offset {params.offset}"
         raise HttpError(404, f"{where}; retention or compaction may have deleted it")
     return records[0]
 
 
-async def _produce(context: CallContext, asked: _Produce) -> Any:
+async def _produce(context: CallContext, params: _Produce) -> Any:
     """Appends a record, and returns its partition and offset. Without a partition, the broker uses CRC-32."""
-    partition = asked.partition if isinstance(asked.partition, int) else None
-    if asked.partition == "murmur2" and asked.key is not None:
-        partitions = len((await _describe_topic(context, asked.topic))["partitions"])
-        partition = await asyncio.to_thread(murmur2_partition, asked.key, partitions)
-    fields = {"key": asked.key, "value": asked.value, "headers": asked.headers, "partition": partition}
+    partition = params.partition if isinstance(params.partition, int) else None
+    if params.partition == "murmur2" and params.key is not None:
+        topic = await _describe_topic(context, params.topic)
+        partition = await asyncio.to_thread(murmur2_partition, params.key, len(topic["partitions"]))
+    fields = {"key": params.key, "value": params.value, "headers": params.headers, "partition": partition}
     body = msgspec.json.encode({name: value for name, value in fields.items() if value is not None})
-    status, lines = await context.api.forward(resource_path("topics", asked.topic) + "/records", "POST", body)
-    response = msgspec.json.decode(lines.partition(b"\n")[0])
+    status, lines = await context.api.forward(resource_path("topics", params.topic) + "/records", "POST", body)
+    first_line, _, _ = lines.partition(b"\n")
+    response = msgspec.json.decode(first_line)
     if "result" not in response:
-        raise HttpError(502 if status == 200 else status, response.get("error", response)["message"])
+        # A stream reports an error in a line of its body, even with the status 200.
+        error = response.get("error", response)
+        raise HttpError(502 if status == 200 else status, error["message"])
     return response["result"]
 
 
@@ -178,40 +182,41 @@ async def _describe_group(context: CallContext, name: str) -> Any:
     return await context.api.request(resource_path("groups", name) if name else "/v1/broker/groups:describe")
 
 
-async def _list_groups(context: CallContext, asked: _ListGroups) -> ListPage[Any]:
+async def _list_groups(context: CallContext, params: _ListGroups) -> ListPage[Any]:
     async def find_name(name: str) -> str:
         return str((await _describe_group(context, name))["name"])
 
     async def summarize(name: str) -> dict[str, object] | None:
         try:
-            async with turns:
+            async with concurrency_limit:
                 group = await _describe_group(context, name)
         except HttpError as error:
             if error.status not in (403, 404):
                 raise
             return None  # The group has been deleted, or the user may only see its name.
-        offsets = [each for each in group["offsets"] if asked.topic in ("", each["topic"])]
-        if asked.topic and not offsets:
+        offsets = [offset for offset in group["offsets"] if params.topic in ("", offset["topic"])]
+        if params.topic and not offsets:
             return None
         return {
             "name": name,
             "state": group["state"],
             "members": len(group["members"]),
             "partitions": len(offsets),
-            "lag": sum(int(each["lag"]) for each in offsets),
+            "lag": sum(int(offset["lag"]) for offset in offsets),
         }
 
-    turns = asyncio.Semaphore(CONCURRENT_GROUPS_MAX)
-    page = await list_by_name(context, "groups", asked, find_name, topic=asked.topic)
-    return replace(page, rows=list(filter(None, await asyncio.gather(*map(summarize, page.rows)))))
+    concurrency_limit = asyncio.Semaphore(CONCURRENT_GROUPS_MAX)
+    page = await list_by_name(context, "groups", params, find_name, topic=params.topic)
+    summaries = await asyncio.gather(*map(summarize, page.rows))
+    return replace(page, rows=[summary for summary in summaries if summary is not None])
 
 
-async def _list_offsets(context: CallContext, asked: _ListOffsets) -> ListPage[Any]:
-    group = await _describe_group(context, asked.group)
-    offsets = [each for each in group["offsets"] if asked.contains in each["topic"]]
-    lag = sum(int(each["lag"]) for each in offsets)
+async def _list_offsets(context: CallContext, params: _ListOffsets) -> ListPage[Any]:
+    group = await _describe_group(context, params.group)
+    offsets = [offset for offset in group["offsets"] if params.contains in offset["topic"]]
+    lag = sum(int(offset["lag"]) for offset in offsets)
     note = f"State: {group['state']}. Members: {len(group['members']):,}. Total lag: {lag:,}."
-    return page_of(offsets, asked.cursor, asked.limit, note)
+    return page_of(offsets, params.cursor, params.limit, note)
 
 
 TOPIC_CALLS = {

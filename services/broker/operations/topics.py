@@ -21,32 +21,32 @@ from services.broker.wire.messages.records import EARLIEST, LATEST
 
 def parse_key_values(texts: Sequence[str]) -> list[tuple[str, str]]:
     """Splits KEY=VALUE strings. Raises OperatorError."""
-    found = []
+    pairs = []
     for text in texts:
         key, equals, value = text.partition("=")
         if not equals:
             raise OperatorError(f"{text!r} is not of the form KEY=VALUE", 2)
-        found.append((key, value))
-    return found
+        pairs.append((key, value))
+    return pairs
 
 
 async def create(client: BrokerClient, *, as_json: bool, name: str, partitions: int, configs: Sequence[str]) -> None:
     """Creates a Kafka topic with the given partition count and `key=value` configuration settings."""
-    asked = CreateTopicsRequest.Topic(
-        name, partitions, -1, configs=[ConfigValue(*pair) for pair in parse_key_values(configs)]
+    new_topic = CreateTopicsRequest.Topic(
+        name, partitions, replication_factor=-1, configs=[ConfigValue(*pair) for pair in parse_key_values(configs)]
     )
 
     @retry_transient_errors
     async def try_create() -> CreateTopicsResponse.Topic:
-        (answer,) = (await client.call(CreateTopicsRequest([asked]))).topics
-        client.raise_for_error(answer.error_code, answer.error_message)
-        return answer
+        (result,) = (await client.call(CreateTopicsRequest([new_topic]))).topics
+        client.raise_for_error(result.error_code, result.error_message)
+        return result
 
-    answer = await try_create()
+    result = await try_create()
     if as_json:
-        print(json.dumps({"name": name, "id": answer.topic_id.hex(), "partitions": answer.num_partitions}))
+        print(json.dumps({"name": name, "id": result.topic_id.hex(), "partitions": result.num_partitions}))
     else:
-        count = "1 partition" if answer.num_partitions == 1 else f"{answer.num_partitions} partitions"
+        count = "1 partition" if result.num_partitions == 1 else f"{result.num_partitions} partitions"
         print(f"Created topic {name} with {count}.")
 
 
@@ -56,7 +56,7 @@ async def show_all(client: BrokerClient, *, as_json: bool) -> None:
         {
             "name": topic.name or "",
             "partitions": len(topic.partitions),
-            "leaderless": sum(each.leader_id < 0 for each in topic.partitions),
+            "leaderless": sum(partition.leader_id < 0 for partition in topic.partitions),
         }
         for topic in sorted(await client.topic_metadata(), key=lambda topic: topic.name or "")
     ]
@@ -69,19 +69,19 @@ async def describe(client: BrokerClient, *, as_json: bool, name: str) -> None:
     first = await fetch_offsets_for_timestamp(client, name, EARLIEST)
     end = await fetch_offsets_for_timestamp(client, name, LATEST)
     request = DescribeConfigsRequest([DescribeConfigsRequest.Resource(ResourceType.TOPIC, name)])
-    (answer,) = (await client.call(request)).results
-    client.raise_for_error(answer.error_code, answer.error_message)
-    configs = {each.name: each.value for each in answer.configs if each.config_source == ConfigSource.TOPIC}
+    (result,) = (await client.call(request)).results
+    client.raise_for_error(result.error_code, result.error_message)
+    configs = {config.name: config.value for config in result.configs if config.config_source == ConfigSource.TOPIC}
     rows = [
         {
-            "partition": each.partition_index,
-            "leader": each.leader_id,
-            "replicas": each.replica_nodes,
-            "in_sync": each.isr_nodes,
-            "first_offset": first[each.partition_index],
-            "end_offset": end[each.partition_index],
+            "partition": partition.partition_index,
+            "leader": partition.leader_id,
+            "replicas": partition.replica_nodes,
+            "in_sync": partition.isr_nodes,
+            "first_offset": first[partition.partition_index],
+            "end_offset": end[partition.partition_index],
         }
-        for each in sorted(topic.partitions, key=lambda each: each.partition_index)
+        for partition in sorted(topic.partitions, key=lambda partition: partition.partition_index)
     ]
     if as_json:
         print(json.dumps({"name": name, "id": topic.topic_id.hex(), "configs": configs, "partitions": rows}))
@@ -112,8 +112,8 @@ async def alter(
         (altered,) = (await client.call(IncrementalAlterConfigsRequest([topic]))).responses
         client.raise_for_error(altered.error_code, altered.error_message)
     if partitions is not None:
-        more = CreatePartitionsRequest([CreatePartitionsRequest.Topic(name, partitions)], timeout_ms=10_000)
-        (added,) = (await client.call(more)).results
+        request = CreatePartitionsRequest([CreatePartitionsRequest.Topic(name, partitions)], timeout_ms=10_000)
+        (added,) = (await client.call(request)).results
         client.raise_for_error(added.error_code, added.error_message)
     await describe(client, as_json=as_json, name=name)
 
@@ -121,8 +121,12 @@ async def alter(
 async def delete(client: BrokerClient, *, as_json: bool, names: Sequence[str]) -> None:
     """Deletes the named Kafka topics."""
     request = DeleteTopicsRequest([DeleteTopicsRequest.Topic(name) for name in names], timeout_ms=10_000)
-    answers = (await client.call(request)).responses
-    gone = [answer.name for answer in answers if not answer.error_code]
-    print(json.dumps({"deleted": gone}) if as_json else "\n".join(f"Deleted topic {name}." for name in gone))
-    for answer in answers:
-        client.raise_for_error(answer.error_code, f"{answer.name}: {answer.error_message}")
+    results = (await client.call(request)).responses
+    deleted_names = [result.name for result in results if not result.error_code]
+    print(
+        json.dumps({"deleted": deleted_names})
+        if as_json
+        else "\n".join(f"Deleted topic {name}." for name in deleted_names)
+    )
+    for result in results:
+        client.raise_for_error(result.error_code, f"{result.name}: {result.error_message}")
