@@ -71,10 +71,10 @@ class Queues:
         """Replaces all queues with the output of `save`. Raises msgspec.MsgspecError."""
         records = msgspec.msgpack.decode(saved, type=_QueuesSnapshot).queues
         self.transfers += 1
-        gone = self.queues.keys() - records.keys()
+        deleted = self.queues.keys() - records.keys()
         self.queues = {name: Queue(record) for name, record in records.items()}
         self.deadlines.clear()
-        for name in (*self.queues, *sorted(gone)):
+        for name in (*self.queues, *sorted(deleted)):
             self.on_queue_changed(name)
 
     def body_log(self, queue: Queue) -> Log | None:
@@ -85,7 +85,7 @@ class Queues:
     def append_bodies(self, queue: Queue, batch: memoryview, now_ms: int) -> int:
         """Appends message bodies and returns the offset of the first."""
         partition = self.partitions.get_or_create(queue.record.id, QUEUE_LOG)
-        return self.partitions.append_batch(partition, batch, 0, now_ms).base_offset
+        return self.partitions.append_batch(partition, batch, epoch=0, now_ms=now_ms).base_offset
 
     def on_queue_changed(self, name: str) -> None:
         queue = self.queues.get(name)
@@ -94,10 +94,12 @@ class Queues:
             self.deadlines.remove(name)
         elif deadline != self.deadlines.get(name):
             self.deadlines.set(name, deadline)
-        if queue is not None and (log := self.body_log(queue)) is not None:
+        log = self.body_log(queue) if queue is not None else None
+        if queue is not None and log is not None:
             # Never trim to the end, which would start a new file whenever the queue becomes empty.
             oldest = queue.live.smallest()
-            log.advance_start(max(log.start, log.end - 1 if oldest is None else oldest))
+            first_needed = log.end - 1 if oldest is None else oldest
+            log.advance_start(max(log.start, first_needed))
         self.changed(name)
 
 
@@ -117,11 +119,11 @@ class CreateQueue(QueuesCommand[None], tag="CreateQueue"):
     now_ms: int
 
     def apply(self, state: Queues) -> None:
-        found = state.queues.get(self.name)
-        if found is None:
+        existing = state.queues.get(self.name)
+        if existing is None:
             state.queues[self.name] = Queue(QueueRecord(self.id, self.settings, self.now_ms))
             state.on_queue_changed(self.name)
-        elif found.record.settings != self.settings:
+        elif existing.record.settings != self.settings:
             raise CommandRefused("EXISTS", self.name)
 
 
@@ -184,7 +186,8 @@ class SendMessages(QueueCommand[list[int]], tag="Send"):
     def apply_to_queue(self, queue: Queue, state: Queues) -> list[int]:
         if not queue.has_capacity(self.count, self.options, self.now_ms):
             raise CommandRefused("FULL", self.name)
-        return queue.send(state.append_bodies(queue, self.batch, self.now_ms), self.count, self.options, self.now_ms)
+        first_offset = state.append_bodies(queue, self.batch, self.now_ms)
+        return queue.send(first_offset, self.count, self.options, self.now_ms)
 
 
 class LeaseMessages(QueueCommand[list[Delivery]], tag="Acquire"):
@@ -205,7 +208,7 @@ class AcknowledgeMessages(QueueCommand[list[bool]], tag="Acknowledge"):
     now_ms: int
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> list[bool]:
-        return [queue.acknowledge(each.number, each.lease, self.now_ms) for each in self.receipts]
+        return [queue.acknowledge(receipt.number, receipt.lease, self.now_ms) for receipt in self.receipts]
 
 
 class ReleaseMessages(QueueCommand[list[bool]], tag="Release"):
@@ -219,8 +222,8 @@ class ReleaseMessages(QueueCommand[list[bool]], tag="Release"):
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> list[bool]:
         return [
-            queue.release(each.number, each.lease, self.delay_ms, self.now_ms, unseen=self.unseen)
-            for each in self.receipts
+            queue.release(receipt.number, receipt.lease, self.delay_ms, self.now_ms, unseen=self.unseen)
+            for receipt in self.receipts
         ]
 
 
@@ -232,7 +235,7 @@ class RejectMessages(QueueCommand[list[bool]], tag="Reject"):
     now_ms: int
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> list[bool]:
-        return [queue.reject(each.number, each.lease, self.reason, self.now_ms) for each in self.receipts]
+        return [queue.reject(receipt.number, receipt.lease, self.reason, self.now_ms) for receipt in self.receipts]
 
 
 class RenewLeases(QueueCommand[list[bool]], tag="Renew"):
@@ -243,7 +246,7 @@ class RenewLeases(QueueCommand[list[bool]], tag="Renew"):
     now_ms: int
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> list[bool]:
-        return [queue.renew(each.number, each.lease, self.lease_ms, self.now_ms) for each in self.receipts]
+        return [queue.renew(receipt.number, receipt.lease, self.lease_ms, self.now_ms) for receipt in self.receipts]
 
 
 class RedriveDeadLetters(QueueCommand[int], tag="Redrive"):
@@ -373,7 +376,7 @@ class UpdateLeases(QueueInstanceCommand[list[LeaseOutcome]], tag="UpdateLeases")
     now_ms: int
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> list[LeaseOutcome]:
-        return [queue.update_lease(each, self.now_ms) for each in self.updates]
+        return [queue.update_lease(update, self.now_ms) for update in self.updates]
 
 
 class RemoveDeadLetters(QueueInstanceCommand[None], tag="RemoveDeadLetters"):
@@ -399,7 +402,8 @@ class StartMove(QueueCommand[MoveTask], tag="StartMove"):
     def apply_to_queue(self, queue: Queue, state: Queues) -> MoveTask:
         if queue.record.running_move is not None:
             raise CommandRefused("MOVE_RUNNING", self.name)
-        task = MoveTask(self.task_id, self.destination, self.rate, self.now_ms, len(queue.live) - len(queue.dead))
+        total = len(queue.live) - len(queue.dead)
+        task = MoveTask(self.task_id, self.destination, self.rate, self.now_ms, total)
         task.allowed_sources = self.allowed_sources
         queue.record.move_tasks = [task, *queue.record.move_tasks[: MOVE_TASKS_MAX - 1]]
         return task
@@ -418,12 +422,14 @@ class UpdateMove(QueueCommand[MoveTask], tag="UpdateMove"):
     now_ms: int
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> MoveTask:
-        task = next((each for each in queue.record.move_tasks if each.id == self.task_id), None)
+        task = next((task for task in queue.record.move_tasks if task.id == self.task_id), None)
         if task is None:
             raise CommandRefused("NO_MOVE", self.name)
         if self.copied:
             state.transfers += 1
-        task.moved += sum(queue.acknowledge(each.number, each.lease, self.now_ms) for each in self.copied)
+        for receipt in self.copied:
+            if queue.acknowledge(receipt.number, receipt.lease, self.now_ms):
+                task.moved += 1
         if task.status is MoveStatus.RUNNING:
             task.status = MoveStatus.COMPLETED if task.moved >= task.total else self.status
             task.failure = self.failure

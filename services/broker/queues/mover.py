@@ -138,7 +138,10 @@ class MessageMover:
             self._workers.discard((name, step))
 
     async def _repeat(self, name: str, step: Step, is_needed: Callable[[Queue], bool]) -> None:
-        while (queue := self._led_queue(name)) is not None and is_needed(queue):
+        while True:
+            queue = self._led_queue(name)
+            if queue is None or not is_needed(queue):
+                return
             try:
                 async with self._node.backup_hold.transfer():
                     if self._led_queue(name) is queue and is_needed(queue):
@@ -149,7 +152,8 @@ class MessageMover:
 
     def _read_count(self, name: str, queue: Queue) -> int:
         """Returns the number of messages to read at once, so that few are read that do not fit into the batch."""
-        return max(1, min(MOVE_MESSAGES_MAX, BATCH_BYTES_MAX // max(1, self._queues.mean_message_bytes(name, queue))))
+        message_bytes = max(1, self._queues.mean_message_bytes(name, queue))
+        return max(1, min(MOVE_MESSAGES_MAX, BATCH_BYTES_MAX // message_bytes))
 
     async def _find_queue(self, name: str) -> Queue | None:
         try:
@@ -160,29 +164,38 @@ class MessageMover:
     async def _forward_dead_letters(self, name: str, queue: Queue) -> None:
         record = queue.record
         destination = record.policy.dead_letter_queue
-        if not destination or (target := await self._find_queue(destination)) is None:
+        target = await self._find_queue(destination) if destination else None
+        if target is None:
             await self._restore_dead_letters(name, queue)
             return
-        letters = await self._next_dead_letters(name, queue, min(_free_slots(target), self._read_count(name, queue)))
+        count = min(_free_slots(target), self._read_count(name, queue))
+        letters = await self._next_dead_letters(name, queue, count)
         if not letters or self._led_queue(name) is not queue:
             await asyncio.sleep(RETRY_S)
             return
         copies = _make_copies(name, letters, partial(_as_dead_letter, name, record, destination))
-        for number in {each.delivery.number for each in letters} - {each.delivery.number for each in copies}:
-            self._set_aside.setdefault(name, {})[number] = self._node.clock.monotonic_s() + SET_ASIDE_S
-        if batch := first_batch(copies, size=lambda each: each.size):
-            removal = RemoveDeadLetters(name, record.id, [each.delivery.number for each in batch])
-            await self._copy_then_remove(
-                destination, [each.record for each in batch], [each.options for each in batch], removal
-            )
+        letter_numbers = {letter.delivery.number for letter in letters}
+        copy_numbers = {copy.delivery.number for copy in copies}
+        for number in letter_numbers - copy_numbers:
+            set_aside = self._set_aside.setdefault(name, {})
+            set_aside[number] = self._node.clock.monotonic_s() + SET_ASIDE_S
+        batch = first_batch(copies, size=lambda copy: copy.size)
+        if not batch:
+            return
+        records = [copy.record for copy in batch]
+        options = [copy.options for copy in batch]
+        removal = RemoveDeadLetters(name, record.id, [copy.delivery.number for copy in batch])
+        await self._copy_then_remove(destination, records, options, removal)
 
     async def _next_dead_letters(self, name: str, queue: Queue, count: int) -> list[DeliveredMessage]:
         """Returns up to `count` of the oldest dead letters that are not set aside."""
         now_s = self._node.clock.monotonic_s()
         skipped = {number for number, retry_s in self._set_aside.get(name, {}).items() if retry_s > now_s}
         first = next((number for number in queue.dead if number not in skipped), None)
-        letters = [] if first is None else await self._queues.dead_letters(name, first, count)
-        return [each for each in letters if each.delivery.number not in skipped]
+        if first is None:
+            return []
+        letters = await self._queues.dead_letters(name, first, count)
+        return [letter for letter in letters if letter.delivery.number not in skipped]
 
     async def _restore_dead_letters(self, name: str, queue: Queue) -> None:
         """Requeues the messages that reached the delivery limit. Rejected and expired ones remain dead letters."""
@@ -202,19 +215,21 @@ class MessageMover:
         task = queue.record.running_move
         now_ms = self._node.now_ms
         assert task is not None
-        if task.moved >= task.total or len(queue.live) == len(queue.dead):
+        has_only_dead_letters = len(queue.live) == len(queue.dead)
+        if task.moved >= task.total or has_only_dead_letters:
             await self._queues.propose(UpdateMove(name, task.id, [], MoveStatus.COMPLETED, "", now_ms()))
             return
         count = min(task.rate or MOVE_MESSAGES_MAX, self._read_count(name, queue), task.total - task.moved)
         messages = await self._queues.receive(name, count, lease_ms=MOVE_LEASE_MS, wait_s=RETRY_S)
         if messages and messages[0].delivery.queue_id != queue.record.id:
             # The task was deleted with its queue, and the messages belong to a new queue of the same name.
-            leased = [ReceiptHandle(each.delivery.number, each.delivery.lease) for each in messages]
-            await self._queues.propose(ReleaseMessages(name, leased, 0, unseen=True, now_ms=now_ms()))
+            leased = [ReceiptHandle(message.delivery.number, message.delivery.lease) for message in messages]
+            await self._queues.propose(ReleaseMessages(name, leased, delay_ms=0, unseen=True, now_ms=now_ms()))
             return
         # A message that cannot be copied stays leased, which sets it aside until the lease ends.
-        copies = _make_copies(name, messages, partial(_as_new_message, queue.record.id, task.destination, now_ms()))
-        receipts = [ReceiptHandle(each.delivery.number, each.delivery.lease) for each in copies]
+        convert = partial(_as_new_message, queue.record.id, task.destination, now_ms())
+        copies = _make_copies(name, messages, convert)
+        receipts = [ReceiptHandle(copy.delivery.number, copy.delivery.lease) for copy in copies]
         copied = 0
         failure = ""
         try:
@@ -222,12 +237,15 @@ class MessageMover:
                 count, failure = await self._copy_run(copies[copied:], task.allowed_sources)
                 copied += count
         finally:
-            current = asyncio.current_task()
-            if copies and current is not None and not current.cancelling():
+            # The progress is recorded after an error too, but not if this worker is being cancelled.
+            worker = asyncio.current_task()
+            if copies and worker is not None and not worker.cancelling():
                 status = MoveStatus.FAILED if failure else MoveStatus.RUNNING
                 await self._queues.propose(UpdateMove(name, task.id, receipts[:copied], status, failure, now_ms()))
-                if rest := receipts[copied:]:
-                    await self._queues.propose(ReleaseMessages(name, rest, 0, unseen=True, now_ms=now_ms()))
+                if uncopied := receipts[copied:]:
+                    await self._queues.propose(
+                        ReleaseMessages(name, uncopied, delay_ms=0, unseen=True, now_ms=now_ms())
+                    )
         if task.rate:
             await asyncio.sleep(copied / task.rate)
 
@@ -238,11 +256,12 @@ class MessageMover:
             return 0, NO_SOURCE
         if allowed is not None and destination not in allowed:
             return 0, DENIED
-        if (target := await self._find_queue(destination)) is None:
+        target = await self._find_queue(destination)
+        if target is None:
             return 0, NO_DESTINATION
-        run = takewhile(lambda each: each.destination == destination, copies)
-        batch = first_batch(run, items_max=_free_slots(target), size=lambda each: each.size)
-        await self._queues.send(destination, [each.record for each in batch], [each.options for each in batch])
+        run = takewhile(lambda copy: copy.destination == destination, copies)
+        batch = first_batch(run, items_max=_free_slots(target), size=lambda copy: copy.size)
+        await self._queues.send(destination, [copy.record for copy in batch], [copy.options for copy in batch])
         return len(batch), ""
 
 
@@ -261,8 +280,10 @@ def _has_running_move(queue: Queue) -> bool:
 def _free_slots(destination: Queue) -> int:
     """Returns the number of messages to copy at once, which fits into the destination unless it is full."""
     limit = destination.record.settings.messages_max
-    free = limit - len(destination.live) + len(destination.dead) if limit else MOVE_MESSAGES_MAX
-    return max(1, min(free, MOVE_MESSAGES_MAX))
+    if not limit:
+        return MOVE_MESSAGES_MAX
+    message_count = len(destination.live) - len(destination.dead)
+    return max(1, min(limit - message_count, MOVE_MESSAGES_MAX))
 
 
 def _make_copies(
@@ -273,7 +294,8 @@ def _make_copies(
     for message in messages:
         with job_item(JOB, f"message {message.delivery.number} of queue {name}"):
             copy = convert(message)
-            if (size := copy.size) > COPY_BYTES_MAX:
+            size = copy.size
+            if size > COPY_BYTES_MAX:
                 raise ValueError(f"the copy has {size} bytes; the limit is {COPY_BYTES_MAX}")
             copies.append(copy)
     return copies

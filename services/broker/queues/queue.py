@@ -57,7 +57,9 @@ class Queue:
     def _rebuild_indexes(self) -> None:
         record = self.record
         self.live = IdSet(record.live)
+        """The log offsets of the bodies of all messages, including dead letters."""
         self.dead = IdSet()
+        """The message numbers of the dead letters."""
         self.exhausted = IdSet()
         """The dead letters that reached `deliveries_max`, as opposed to those that were rejected or have expired."""
         self._ready: dict[int, _ReadyMessageIds] = {}
@@ -69,6 +71,7 @@ class Queue:
         """The end of each blocked message's delay. Only `statistics` reads it, so it may differ between replicas."""
         self._dedups: DeadlineHeap[str] = DeadlineHeap()
         self._counts = [0] * len(MessageState)
+        """The number of messages that have a `MessageRecord`, indexed by `MessageState`."""
         for number, message in record.messages.items():
             self._add_to_indexes(number, message)
         for dedup, (_, until_ms) in record.dedups.items():
@@ -89,21 +92,27 @@ class Queue:
             return list(range(first, first + count))
         for dedup in self._dedups.pop_due(now_ms, DEDUP_EXPIRY_BATCH):
             del self.record.dedups[dedup]
-        return [self._send_one(first + position, each, now_ms) for position, each in enumerate(options)]
+        return [
+            self._send_one(number, message_options, now_ms) for number, message_options in enumerate(options, first)
+        ]
 
     def _send_one(self, number: int, options: SendOptions, now_ms: int) -> int:
         record = self.record
-        if (earlier := self._find_duplicate(options, now_ms)) is not None:
-            return earlier
+        original = self._find_duplicate(options, now_ms)
+        if original is not None:
+            return original
         if options.dedup is not None:
             until_ms = now_ms + record.settings.dedup_ms
             record.dedups[options.dedup] = (number, until_ms)
             self._dedups.set(options.dedup, until_ms)
         self.live.add(number)
         ttls = [ttl_ms for ttl_ms in (options.ttl_ms, record.settings.ttl_ms) if ttl_ms]
-        if not (options.delay_ms or options.ttl_ms or options.group is not None):
+        is_plain = not options.delay_ms and not options.ttl_ms and options.group is None
+        has_own_state = options.priority or options.delay_ms or ttls
+        if is_plain:
             self._ready_sets(options.priority).plain.add(number)
-        elif options.group in record.groups and not (options.priority or options.delay_ms or ttls):
+        elif options.group in record.groups and not has_own_state:
+            # `_follower_record` creates the message's record when it is needed.
             self._append_to_group(number, options.group)
         else:
             message = MessageRecord(now_ms, priority=options.priority, group=options.group)
@@ -114,7 +123,8 @@ class Queue:
         return number
 
     def delete_deduplication_ids(self, prefix: str) -> None:
-        for dedup in [each for each in self.record.dedups if each.startswith(prefix)]:
+        matching = [dedup for dedup in self.record.dedups if dedup.startswith(prefix)]
+        for dedup in matching:
             del self.record.dedups[dedup]
             self._dedups.remove(dedup)
 
@@ -126,8 +136,13 @@ class Queue:
     def has_capacity(self, count: int, options: Sequence[SendOptions], now_ms: int) -> bool:
         """Returns whether `count` more messages fit within `messages_max`. Duplicates do not count."""
         limit = self.record.settings.messages_max
-        fresh = count - sum(self._find_duplicate(each, now_ms) is not None for each in options) if limit else 0
-        return not fresh or len(self.live) - len(self.dead) + fresh <= limit
+        if not limit:
+            return True
+        new_count = count
+        for message_options in options:
+            if self._find_duplicate(message_options, now_ms) is not None:
+                new_count -= 1
+        return not new_count or len(self.live) - len(self.dead) + new_count <= limit
 
     # ---- delivering
 
@@ -135,16 +150,21 @@ class Queue:
         """Leases messages by priority, then in send order. A `lease_ms` of 0 selects the default."""
         self.record.leases += 1
         deadline_ms = now_ms + (lease_ms or self.record.settings.lease_ms)
-        taken = [] if self._counts[MessageState.READY] else self._lease_plain_messages(count, deadline_ms, now_ms)
-        while len(taken) < count and (number := self._next_ready_message()) is not None:
+        are_all_plain = not self._counts[MessageState.READY]
+        deliveries = self._lease_plain_messages(count, deadline_ms, now_ms) if are_all_plain else []
+        while len(deliveries) < count:
+            number = self._next_ready_message()
+            if number is None:
+                break
             message = self.record.messages.get(number) or self._create_message_record(number)
             if 0 < message.expires_ms <= now_ms:
                 self._expire_and_unblock(number, message, now_ms)
                 continue
-            taken.append(self._lease(number, message, deadline_ms, now_ms))
+            deliveries.append(self._lease(number, message, deadline_ms, now_ms))
             if message.group is not None and self.record.policy.group_batches:
-                taken += self._lease_followers(number, message.group, count - len(taken), deadline_ms, now_ms)
-        return taken
+                remaining = count - len(deliveries)
+                deliveries += self._lease_followers(number, message.group, remaining, deadline_ms, now_ms)
+        return deliveries
 
     def _lease_plain_messages(self, count: int, deadline_ms: int, now_ms: int) -> list[Delivery]:
         """The fast path of `lease_messages` while all ready messages are plain. Stops at an expired message."""
@@ -152,14 +172,18 @@ class Queue:
         leased = MessageState.LEASED
         lease = record.leases
         ttl_ms = record.settings.ttl_ms
-        taken: list[Delivery] = []
+        deliveries: list[Delivery] = []
         for priority, (plain, _) in self._ready.items():
-            while len(taken) < count and (number := plain.smallest()) is not None:
+            while len(deliveries) < count:
+                number = plain.smallest()
+                if number is None:
+                    break
                 sent_ms = self._send_time_ms(number)
                 expires_ms = sent_ms + SEND_TIME_RESOLUTION_MS + ttl_ms if ttl_ms else 0
                 if 0 < expires_ms <= now_ms:
-                    return taken
+                    return deliveries
                 plain.discard(number)
+                # Positional arguments are faster. Both objects describe a first delivery without a group or a reason.
                 record.messages[number] = MessageRecord(
                     sent_ms, leased, priority, 1, lease, deadline_ms, expires_ms, None, "", now_ms
                 )
@@ -167,16 +191,16 @@ class Queue:
                 if deadline_ms:
                     self._timers.set(number, deadline_ms)
                 offset = record.copies.get(number, number)
-                taken.append(Delivery(number, offset, lease, 1, deadline_ms, "", None, now_ms, record.id))
-        return taken
+                deliveries.append(Delivery(number, offset, lease, 1, deadline_ms, "", None, now_ms, record.id))
+        return deliveries
 
     def receive(self, count: int, lease_ms: int, now_ms: int) -> list[Delivery]:
         """Leases messages like `lease_messages`, except that a `lease_ms` of 0 ends the leases immediately."""
-        taken = self.lease_messages(count, lease_ms, now_ms)
+        deliveries = self.lease_messages(count, lease_ms, now_ms)
         if not lease_ms:
-            for each in taken:
-                self._requeue_or_dead_letter(each.number, self.record.messages[each.number], 0, now_ms)
-        return taken
+            for delivery in deliveries:
+                self._requeue_or_dead_letter(delivery.number, self.record.messages[delivery.number], 0, now_ms)
+        return deliveries
 
     def _lease(self, number: int, message: MessageRecord, deadline_ms: int, now_ms: int) -> Delivery:
         message.lease = self.record.leases
@@ -187,16 +211,19 @@ class Queue:
 
     def _lease_followers(self, number: int, group: str, count: int, deadline_ms: int, now_ms: int) -> list[Delivery]:
         """Leases up to `count` successors of a message. Stops at the first that is leased, delayed or expired."""
-        taken: list[Delivery] = []
-        while len(taken) < count and (following := self.record.followers.get(number)) is not None:
-            message = self._follower_record(following, group, now_ms)
+        deliveries: list[Delivery] = []
+        while len(deliveries) < count:
+            follower = self.record.followers.get(number)
+            if follower is None:
+                break
+            message = self._follower_record(follower, group, now_ms)
             is_available = message.state is MessageState.BEHIND and message.deadline_ms <= now_ms
             if not is_available or 0 < message.expires_ms <= now_ms:
                 break
-            self.record.predecessors[following] = number
-            taken.append(self._lease(following, message, deadline_ms, now_ms))
-            number = following
-        return taken
+            self.record.predecessors[follower] = number
+            deliveries.append(self._lease(follower, message, deadline_ms, now_ms))
+            number = follower
+        return deliveries
 
     def update_lease(self, update: LeaseUpdate, now_ms: int) -> LeaseOutcome:
         """Deletes a delivered message, or sets the remaining time of its lease even if the lease has ended."""
@@ -205,9 +232,10 @@ class Queue:
         if message is None:
             return LeaseOutcome.NOT_FOUND
         is_latest = update.lease > 0 and update.lease == message.lease
-        if update.lease_ms is None:
+        if update.lease_ms is None:  # A deletion.
             is_held = message.state is MessageState.LEASED and message.deadline_ms > now_ms
-            if not is_latest or (message.group is not None and not is_held):
+            may_delete = is_latest and (message.group is None or is_held)
+            if not may_delete:
                 return LeaseOutcome.EXPIRED
             self._delete_message(number, message, now_ms)
             return LeaseOutcome.DONE
@@ -235,7 +263,8 @@ class Queue:
         if message is None:
             return False
         message.lease = 0
-        message.deliveries -= unseen
+        if unseen:
+            message.deliveries -= 1
         self._requeue_or_dead_letter(number, message, delay_ms, now_ms)
         return True
 
@@ -257,18 +286,20 @@ class Queue:
 
     def _get_leased(self, number: int, lease: int) -> MessageRecord | None:
         message = self.record.messages.get(number)
-        return (
-            message if message is not None and message.state is MessageState.LEASED and message.lease == lease else None
-        )
+        if message is None or message.state is not MessageState.LEASED:
+            return None
+        return message if message.lease == lease else None
 
     def _requeue_or_dead_letter(self, number: int, message: MessageRecord, delay_ms: int, now_ms: int) -> None:
         record = self.record
-        if 0 < record.settings.deliveries_max <= message.deliveries:
+        available_ms = now_ms + delay_ms if delay_ms else 0
+        is_exhausted = 0 < record.settings.deliveries_max <= message.deliveries
+        if is_exhausted:
             self._dead_letter_and_unblock(number, message, _exhausted_reason(message), now_ms)
         elif number in record.predecessors:
-            self._set_state(number, message, MessageState.BEHIND, now_ms + delay_ms if delay_ms else 0)
+            self._set_state(number, message, MessageState.BEHIND, available_ms)
         else:
-            message.deadline_ms = now_ms + delay_ms if delay_ms else 0
+            message.deadline_ms = available_ms
             self._schedule_delivery(number, message, now_ms)
             is_ready_group = message.group is not None and message.state is MessageState.READY
             if record.policy.group_batches and is_ready_group and not message.priority:
@@ -298,12 +329,15 @@ class Queue:
 
     def restore_dead_letters(self, numbers: Iterable[int], now_ms: int) -> None:
         """Requeues exhausted dead letters. They keep their delivery count and their expiry."""
-        for number in (each for each in numbers if each in self.exhausted):
+        for number in numbers:
+            if number not in self.exhausted:
+                continue
             message = self.record.messages[number]
             message.reason = ""
             self._set_state(number, message, MessageState.BEHIND, 0)
             # The message rejoins its group at the end, where a receipt for the earlier position must not delete it.
-            message.lease = message.lease if message.group is None else 0
+            if message.group is not None:
+                message.lease = 0
             self._enqueue(number, message, now_ms)
 
     def remove_dead_letters(self, numbers: Iterable[int]) -> None:
@@ -315,13 +349,13 @@ class Queue:
     def purge(self, *, dead: bool) -> int:
         """Deletes all dead letters if `dead` is true, otherwise all other messages. Returns the number deleted."""
         before = len(self.live)
-        kept = self.dead
+        dead_letters = self.dead
         if dead:
             self.remove_dead_letters(list(self.dead))
         else:
             record = self.record
-            record.messages = {number: record.messages[number] for number in kept}
-            record.copies = {number: offset for number, offset in record.copies.items() if number in kept}
+            record.messages = {number: record.messages[number] for number in dead_letters}
+            record.copies = {number: offset for number, offset in record.copies.items() if number in dead_letters}
             record.plain = {}
             record.groups = {}
             record.followers = {}
@@ -330,7 +364,7 @@ class Queue:
             record.predecessors = {}
             record.requeued = {}
             self._rebuild_indexes()
-            for number in kept:
+            for number in dead_letters:
                 self.live.add(record.copies.get(number, number))
         return before - len(self.live)
 
@@ -339,7 +373,7 @@ class Queue:
     def next_deadline(self) -> float | None:
         """Returns the time in milliseconds at which the queue's next timer or message expires, or None."""
         deadlines = (self._timers.next_deadline(), self._next_untracked_expiry_ms())
-        return min((each for each in deadlines if each is not None), default=None)
+        return min((deadline for deadline in deadlines if deadline is not None), default=None)
 
     def tick(self, now_ms: int, limit: int) -> None:
         """Handles up to `limit` due message timers, and expires up to `limit` messages that have no state record."""
@@ -373,25 +407,41 @@ class Queue:
         """Returns the expiry time of the oldest message that has no `MessageRecord`, or None."""
         ttl_ms = self.record.settings.ttl_ms
         oldest = self._oldest_untracked_message()
-        return self._send_time_ms(oldest) + SEND_TIME_RESOLUTION_MS + ttl_ms if ttl_ms and oldest is not None else None
+        if not ttl_ms or oldest is None:
+            return None
+        return self._send_time_ms(oldest) + SEND_TIME_RESOLUTION_MS + ttl_ms
 
     def _oldest_untracked_message(self) -> int | None:
-        firsts = [first for ready in self._ready.values() if (first := ready.plain.smallest()) is not None]
-        return min(firsts, default=None)
+        oldest = None
+        for ready in self._ready.values():
+            first = ready.plain.smallest()
+            if first is not None and (oldest is None or first < oldest):
+                oldest = first
+        return oldest
 
     def _record_send_time(self, first: int, now_ms: int) -> None:
+        """Removes the marks that no plain message needs, and adds one unless the last mark is recent enough."""
         marks = self.record.marks
         oldest = self._oldest_untracked_message()
-        del marks[
-            : len(marks) if oldest is None else max(0, bisect_right(marks, oldest, key=_first_message_number) - 1)
-        ]
-        if not marks or now_ms - marks[-1][1] >= SEND_TIME_RESOLUTION_MS:
-            marks.append((first, now_ms))
+        if oldest is None:
+            del marks[:]
+        else:
+            oldest_mark = bisect_right(marks, oldest, key=_first_message_number) - 1
+            del marks[: max(0, oldest_mark)]
+        if marks:
+            _, last_mark_ms = marks[-1]
+            if now_ms - last_mark_ms < SEND_TIME_RESOLUTION_MS:
+                return
+        marks.append((first, now_ms))
 
     def _send_time_ms(self, number: int) -> int:
         """Returns the send time of a message without a `MessageRecord`, to within `SEND_TIME_RESOLUTION_MS`."""
         marks = self.record.marks
-        return marks[max(0, bisect_right(marks, number, key=_first_message_number) - 1)][1] if marks else 0
+        if not marks:
+            return 0
+        position = bisect_right(marks, number, key=_first_message_number) - 1
+        _, sent_ms = marks[max(0, position)]
+        return sent_ms
 
     # ---- groups
 
@@ -414,29 +464,31 @@ class Queue:
         if number in record.predecessors:
             self._unlink_follower(number, group)
             return
-        while (following := record.followers.pop(number, None)) is not None:
-            record.predecessors.pop(following, None)
-            message = self._follower_record(following, group, now_ms)
+        while (follower := record.followers.pop(number, None)) is not None:
+            record.predecessors.pop(follower, None)
+            message = self._follower_record(follower, group, now_ms)
             if message.state is MessageState.LEASED:
                 return
-            if message.deadline_ms > now_ms or not 0 < message.expires_ms <= now_ms:
-                self._schedule_delivery(following, message, now_ms)
+            is_delayed = message.deadline_ms > now_ms
+            is_expired = 0 < message.expires_ms <= now_ms
+            if is_delayed or not is_expired:
+                self._schedule_delivery(follower, message, now_ms)
                 return
-            self._expire(following, message, now_ms)
-            number = following
+            self._expire(follower, message, now_ms)
+            number = follower
         del record.groups[group]
 
     def _unlink_follower(self, number: int, group: str) -> None:
         record = self.record
         previous = record.predecessors.pop(number)
-        following = record.followers.pop(number, None)
-        if following is None:
+        follower = record.followers.pop(number, None)
+        if follower is None:
             del record.followers[previous]
             record.groups[group] = previous
         else:
-            record.followers[previous] = following
-            if following in record.predecessors:
-                record.predecessors[following] = previous
+            record.followers[previous] = follower
+            if follower in record.predecessors:
+                record.predecessors[follower] = previous
 
     def _follower_record(self, number: int, group: str, now_ms: int) -> MessageRecord:
         """Returns the record of a message in a group, and creates it if the message has none yet."""
@@ -485,28 +537,36 @@ class Queue:
             self._unblock_message_group(number, message.group, now_ms)
 
     def _next_ready_message(self) -> int | None:
-        for priority, sets in self._ready.items():
-            firsts = [number for each in sets if (number := each.smallest()) is not None]
+        """Returns the number of the message to deliver next, or None if no message is ready."""
+        for priority, (plain, others) in self._ready.items():
+            oldest = plain.smallest()
+            oldest_other = others.smallest()
+            if oldest is None or (oldest_other is not None and oldest_other < oldest):
+                oldest = oldest_other
             if not priority and self.record.requeued:
-                number, position = next(iter(self.record.requeued.items()))
-                if not firsts or position < min(firsts):
+                # A requeued message follows the messages that had been sent when it returned.
+                number, follows = next(iter(self.record.requeued.items()))
+                if oldest is None or follows < oldest:
                     return number
-            if firsts:
-                return min(firsts)
+            if oldest is not None:
+                return oldest
         return None
 
     def _ready_sets(self, priority: int) -> _ReadyMessageIds:
-        found = self._ready.get(priority)
-        if found is None:
-            found = _ReadyMessageIds(IdSet(self.record.plain.setdefault(priority, {})), IdSet())
-            self._ready = dict(sorted([*self._ready.items(), (priority, found)], reverse=True))
-        return found
+        ready = self._ready.get(priority)
+        if ready is None:
+            ready = _ReadyMessageIds(IdSet(self.record.plain.setdefault(priority, {})), IdSet())
+            entries = [*self._ready.items(), (priority, ready)]
+            self._ready = dict(sorted(entries, reverse=True))
+        return ready
 
     def _create_message_record(self, number: int) -> MessageRecord:
+        """Removes a message from the plain set that contains it, and returns its new `MessageRecord`."""
         priority = next(priority for priority, ready in self._ready.items() if ready.plain.discard(number))
         ttl_ms = self.record.settings.ttl_ms
-        message = MessageRecord(self._send_time_ms(number), MessageState.READY, priority)
-        message.expires_ms = self._send_time_ms(number) + SEND_TIME_RESOLUTION_MS + ttl_ms if ttl_ms else 0
+        sent_ms = self._send_time_ms(number)
+        message = MessageRecord(sent_ms, MessageState.READY, priority)
+        message.expires_ms = sent_ms + SEND_TIME_RESOLUTION_MS + ttl_ms if ttl_ms else 0
         self._add_message(number, message)
         return message
 
@@ -542,7 +602,8 @@ class Queue:
         elif message.state is MessageState.DEAD:
             self.dead.discard(number)
             self.exhausted.discard(number)
-        (self._follower_delays if message.state is MessageState.BEHIND else self._timers).remove(number)
+        deadlines = self._follower_delays if message.state is MessageState.BEHIND else self._timers
+        deadlines.remove(number)
 
     # ---- bodies and statistics
 
@@ -586,19 +647,33 @@ class Queue:
     def statistics(self, now_ms: int) -> QueueStatistics:
         """Returns the message counts. A blocked message counts as delayed until its delay ends."""
         self._follower_delays.pop_due(now_ms, len(self._follower_delays))
-        plain = self._oldest_untracked_message()
-        firsts = [first for ready in self._ready.values() if (first := ready.others.smallest()) is not None]
         messages = self.record.messages
-        sent = [messages[number].sent_ms for number in (*firsts, *islice(self.record.requeued, 1))]
+        delayed_followers = len(self._follower_delays)
         leased_followers = sum(messages[number].state is MessageState.LEASED for number in self.record.predecessors)
         return QueueStatistics(
-            self.ready_count,
-            self.leased_count,
-            self._counts[MessageState.DELAYED] + len(self._follower_delays),
-            len(self.record.followers) - leased_followers - len(self._follower_delays),
-            self._counts[MessageState.DEAD],
-            min(sent if plain is None else [*sent, self._send_time_ms(plain)], default=0),
+            ready=self.ready_count,
+            leased=self.leased_count,
+            delayed=self._counts[MessageState.DELAYED] + delayed_followers,
+            behind=len(self.record.followers) - leased_followers - delayed_followers,
+            dead=self._counts[MessageState.DEAD],
+            oldest_ms=self._oldest_ready_send_time_ms(),
         )
+
+    def _oldest_ready_send_time_ms(self) -> int:
+        """Returns the earliest send time among the first messages of the ready sets, or 0 if no message is ready."""
+        messages = self.record.messages
+        send_times_ms = []
+        for ready in self._ready.values():
+            first = ready.others.smallest()
+            if first is not None:
+                send_times_ms.append(messages[first].sent_ms)
+        first_requeued = next(iter(self.record.requeued), None)
+        if first_requeued is not None:
+            send_times_ms.append(messages[first_requeued].sent_ms)
+        oldest_plain = self._oldest_untracked_message()
+        if oldest_plain is not None:
+            send_times_ms.append(self._send_time_ms(oldest_plain))
+        return min(send_times_ms, default=0)
 
 
 def _exhausted_reason(message: MessageRecord) -> str:

@@ -160,7 +160,8 @@ class QueueService:
     async def redefine(self, name: str, change: Callable[[QueueDefinition], QueueDefinition]) -> Queue:
         """Replaces a queue's definition with `change(definition)`. Calls `change` again after a concurrent update."""
         while True:
-            current = (await self.get_queue(name)).record.definition
+            queue = await self.get_queue(name)
+            current = queue.record.definition
             changed = change(current)
             if current.is_basic and changed.is_basic:
                 await self.propose(ConfigureQueue(name, changed.settings))
@@ -172,7 +173,9 @@ class QueueService:
     async def reset(self, name: str) -> None:
         """Purges a queue as SQS does. Raises CommandRefused (PURGED_RECENTLY) unless `immediate_purge` is set."""
         await self.require_policies()
-        ignores_interval = self._immediate_purge and await self._has_feature(IMMEDIATE_PURGE)
+        ignores_interval = False
+        if self._immediate_purge:
+            ignores_interval = await self._has_feature(IMMEDIATE_PURGE)
         await self.propose(ResetQueue(name, self._node.now_ms(), ignores_interval))
 
     async def start_move(
@@ -198,12 +201,16 @@ class QueueService:
 
     async def get_cached_queue(self, name: str) -> Queue:
         """Returns the queue without a read barrier if this replica has it. Its settings may be slightly stale."""
-        return self._shard_queues(name).queues.get(name) or await self.get_queue(name)
+        queue = self._shard_queues(name).queues.get(name)
+        if queue is None:
+            queue = await self.get_queue(name)
+        return queue
 
     async def list_queues(self) -> dict[str, Queue]:
         """Returns all queues, sorted by name."""
         await asyncio.gather(*(shard.read_barrier() for shard in self._node.shards))
-        return dict(sorted((name, queue) for shard in self._node.shards for name, queue in shard.queues.queues.items()))
+        queues = [(name, queue) for shard in self._node.shards for name, queue in shard.queues.queues.items()]
+        return dict(sorted(queues))
 
     async def dead_letter_sources(self, name: str) -> list[str]:
         """Returns the sorted names of the queues whose dead-letter queue is `name`."""
@@ -249,37 +256,41 @@ class QueueService:
         With `acknowledge`, messages are acknowledged before they are returned, which gives at-most-once delivery.
         `authorize` is called before each attempt to lease, and raises if the client's permission has been revoked.
         """
-        taken = await self._poll(
-            name, wait_s, authorize, lambda _: self.propose(LeaseMessages(name, count, lease_ms, self._node.now_ms()))
-        )
-        delivered = await self._load_bodies(name, taken) if taken else []
+
+        def lease(_: Queue) -> Awaitable[list[Delivery]]:
+            return self.propose(LeaseMessages(name, count, lease_ms, self._node.now_ms()))
+
+        leased = await self._poll(name, wait_s, authorize, lease)
+        delivered = await self._load_bodies(name, leased) if leased else []
         if acknowledge and delivered:
-            receipts = [ReceiptHandle(each.delivery.number, each.delivery.lease) for each in delivered]
-            done = await self.propose(AcknowledgeMessages(name, receipts, self._node.now_ms()))
-            delivered = [each for each, is_done in zip(delivered, done, strict=True) if is_done]
+            receipts = [ReceiptHandle(delivery.number, delivery.lease) for delivery, _ in delivered]
+            results = await self.propose(AcknowledgeMessages(name, receipts, self._node.now_ms()))
+            delivered = [
+                message for message, is_acknowledged in zip(delivered, results, strict=True) if is_acknowledged
+            ]
         return delivered
 
     async def _poll(
         self, name: str, wait_s: float, authorize: Callable[[], None], lease: Callable[[Queue], Awaitable[list[ItemT]]]
     ) -> list[ItemT]:
         """Calls `lease` whenever the queue has a ready message, until it returns any or `wait_s` has elapsed."""
-        until_s = asyncio.get_running_loop().time() + wait_s
-        taken: list[ItemT] = []
+        deadline_s = asyncio.get_running_loop().time() + wait_s
+        leased: list[ItemT] = []
         try:
-            while not taken:
+            while not leased:
                 queue = self._shard_queues(name).queues.get(name)
                 if queue is None or not queue.has_ready_message:
                     # This replica may lag behind the one that accepted a send.
                     queue = await self.get_queue(name)
                 if queue.has_ready_message:
                     authorize()
-                    taken = await lease(queue)
-                elif not await self._wait_for_message(name, until_s):
+                    leased = await lease(queue)
+                elif not await self._wait_for_message(name, deadline_s):
                     break
         finally:
             # Pass the wakeup on to the next waiter if messages remain.
             self._wake_waiters(name)
-        return taken
+        return leased
 
     # ---- batched operations. Concurrent calls for one queue share a command.
 
@@ -297,10 +308,11 @@ class QueueService:
     ) -> list[tuple[QueueRecord, list[int]]]:
         records, options = zip(*chain.from_iterable(requests), strict=True)
         is_plain = options.count(_DEFAULT_OPTIONS) == len(options)
-        numbers = iter(await self.send(name, records, () if is_plain else options))
+        all_numbers = await self.send(name, records, () if is_plain else options)
         # This replica has now applied the send, so it has the queue that received the messages.
         queue = (await self.get_cached_queue(name)).record
-        return [(queue, list(islice(numbers, len(each)))) for each in requests]
+        numbers = iter(all_numbers)
+        return [(queue, list(islice(numbers, len(request)))) for request in requests]
 
     async def receive_batched(
         self, name: str, count: int, lease_ms: int, wait_s: float, authorize: Callable[[], None] = lambda: None
@@ -331,19 +343,25 @@ class QueueService:
     async def _commit_lease_updates(
         self, queue: tuple[str, bytes], requests: list[list[LeaseUpdate]]
     ) -> list[list[LeaseOutcome]]:
-        outcomes = iter(await self.propose(UpdateLeases(*queue, list(chain(*requests)), self._node.now_ms())))
-        return [list(islice(outcomes, len(each))) for each in requests]
+        name, queue_id = queue
+        command = UpdateLeases(name, queue_id, list(chain(*requests)), self._node.now_ms())
+        outcomes = iter(await self.propose(command))
+        return [list(islice(outcomes, len(request))) for request in requests]
 
     # ---- dead letters and bodies
 
     async def dead_letters(self, name: str, first: int, count: int) -> list[DeliveredMessage]:
         """Returns dead letters from number `first` on, with their reasons."""
-        return await self._load_bodies(name, (await self.get_queue(name)).dead_letters(first, count))
+        queue = await self.get_queue(name)
+        return await self._load_bodies(name, queue.dead_letters(first, count))
 
     async def redrive(self, name: str, numbers: Sequence[int]) -> int:
         """Requeues the given dead letters, or all if `numbers` is empty. Returns their count."""
+        if not numbers:
+            queue = await self.get_queue(name)
+            numbers = list(queue.dead)
         count = 0
-        for batch in split_batches(list(numbers or (await self.get_queue(name)).dead)):
+        for batch in split_batches(list(numbers)):
             count += await self.propose(RedriveDeadLetters(name, batch, self._node.now_ms()))
         return count
 
@@ -353,51 +371,59 @@ class QueueService:
         await self.propose(RestoreDeadLetters(name, queue_id, numbers, self._node.now_ms()))
 
     async def _load_bodies(self, name: str, deliveries: Sequence[Delivery]) -> list[DeliveredMessage]:
-        return await self._attach_bodies(name, deliveries, await self.read_bodies(name, deliveries, READ_AHEAD_BYTES))
+        records = await self.read_bodies(name, deliveries, READ_AHEAD_BYTES)
+        return await self._attach_bodies(name, deliveries, records)
 
     async def read_bodies(self, name: str, deliveries: Iterable[Delivery], enough_bytes: int) -> dict[int, KafkaRecord]:
         """Returns about `enough_bytes` of bodies by offset, starting with the lowest. Returns none if the queue has
         been deleted and created again since the delivery.
         """
         queue = self._get_local_queue(name)
-        offsets = [each.offset for each in deliveries if each.queue_id == queue.record.id]
+        offsets = [delivery.offset for delivery in deliveries if delivery.queue_id == queue.record.id]
         return await _read_records(self._shard_queues(name), queue, offsets, enough_bytes)
 
     async def _attach_bodies(
         self, name: str, deliveries: Sequence[Delivery], records: dict[int, KafkaRecord]
     ) -> list[DeliveredMessage]:
         """Pairs deliveries with their bodies. Skips deleted messages, and releases those beyond RESPONSE_BYTES_MAX."""
-        found: list[DeliveredMessage] = []
-        more: dict[int, KafkaRecord] = {}
+        messages: list[DeliveredMessage] = []
+        # The result of the latest additional read, and the offsets that it has covered.
+        extra_records: dict[int, KafkaRecord] = {}
         covered = range(0)
-        size = 0
+        response_bytes = 0
         for position, delivery in enumerate(deliveries):
-            record = records.get(delivery.offset) or more.get(delivery.offset)
-            # A read omits a body below its highest offset only if that body has been deleted.
-            if record is None and records and delivery.offset > max(records) and delivery.offset not in covered:
-                later = [each for each in deliveries[position:] if each.offset >= delivery.offset]
-                more = await self.read_bodies(name, later, RESPONSE_BYTES_MAX)
-                covered = range(delivery.offset, max(more or [each.offset for each in later]) + 1)
-                record = more.get(delivery.offset)
+            offset = delivery.offset
+            record = records.get(offset) or extra_records.get(offset)
+            if record is None and records:
+                # A read omits a body below its highest offset only if that body has been deleted.
+                is_unread = offset > max(records) and offset not in covered
+                if is_unread:
+                    later = [other for other in deliveries[position:] if other.offset >= offset]
+                    extra_records = await self.read_bodies(name, later, RESPONSE_BYTES_MAX)
+                    last_covered = max(extra_records) if extra_records else max(other.offset for other in later)
+                    covered = range(offset, last_covered + 1)
+                    record = extra_records.get(offset)
             if record is None:
                 continue
-            size += len(record.value or b"") + (encoded_size(record.headers) if record.headers else 0)
-            if found and size > RESPONSE_BYTES_MAX:
-                rest = [ReceiptHandle(each.number, each.lease) for each in deliveries[position:] if each.lease]
-                await self.propose(ReleaseMessages(name, rest, 0, unseen=True, now_ms=self._node.now_ms()))
+            response_bytes += len(record.value or b"")
+            if record.headers:
+                response_bytes += encoded_size(record.headers)
+            if messages and response_bytes > RESPONSE_BYTES_MAX:
+                excess = [ReceiptHandle(other.number, other.lease) for other in deliveries[position:] if other.lease]
+                await self.propose(ReleaseMessages(name, excess, delay_ms=0, unseen=True, now_ms=self._node.now_ms()))
                 break
-            found.append(DeliveredMessage(delivery, record))
-        return found
+            messages.append(DeliveredMessage(delivery, record))
+        return messages
 
     # ---- waiting
 
-    async def _wait_for_message(self, name: str, until_s: float) -> bool:
+    async def _wait_for_message(self, name: str, deadline_s: float) -> bool:
         """Waits in FIFO order for a message to become ready. Returns False on timeout."""
         wakeup = asyncio.Event()
         waiting = self._waiting.setdefault(name, deque())
         waiting.append(wakeup)
         try:
-            return await wait_for_event(wakeup, until_s - asyncio.get_running_loop().time())
+            return await wait_for_event(wakeup, deadline_s - asyncio.get_running_loop().time())
         finally:
             if wakeup in waiting:
                 waiting.remove(wakeup)
@@ -422,7 +448,8 @@ class QueueService:
         waiting = self._waiting.get(name)
         if waiting:
             queue = self._shard_queues(name).queues.get(name)
-            for _ in range(len(waiting) if queue is None else min(len(waiting), queue.ready_count)):
+            count = len(waiting) if queue is None else min(len(waiting), queue.ready_count)
+            for _ in range(count):
                 waiting.popleft().set()
 
 
@@ -435,27 +462,31 @@ async def _read_records(
     """
     log = state.body_log(queue)
     wanted = set(offsets)
-    found = dict[int, KafkaRecord]()
+    records_by_offset = dict[int, KafkaRecord]()
     if log is None or not wanted:
-        return found
+        return records_by_offset
     first = min(wanted)
     last = max(wanted)
     for offset in sorted(wanted):
         if enough_bytes <= 0:
             break
-        if offset in found:
+        if offset in records_by_offset:
             continue
         try:
-            # The first read omits a batch that extends past `last`; the second returns just that batch.
-            data = b"".join(await log.read(offset, READ_BYTES, last + 1) or await log.read(offset, 1, log.end))
+            parts = await log.read(offset, READ_BYTES, last + 1)
+            if not parts:
+                # That read omits a batch that extends past `last`. This one returns just that batch.
+                parts = await log.read(offset, 1, log.end)
         except OffsetOutOfRange:
             continue
+        data = b"".join(parts)
         for header, start in iter_batches(data):
-            if not wanted.isdisjoint(range(header.base_offset, header.base_offset + header.last_offset_delta + 1)):
+            batch_offsets = range(header.base_offset, header.base_offset + header.last_offset_delta + 1)
+            if not wanted.isdisjoint(batch_offsets):
                 records = decode_selected_records(memoryview(data)[start : start + header.size], wanted, first, last)
-                found.update((record.offset, record) for record in records)
+                records_by_offset.update((record.offset, record) for record in records)
                 enough_bytes -= header.size
-    return found
+    return records_by_offset
 
 
 class _QueueMaintainer:
@@ -494,30 +525,33 @@ class _QueueMaintainer:
         if self._shard.is_active_leader and deadline_ms is not None and deadline_ms <= now_ms:
             await self._shard.propose(ProcessQueueTimers(now_ms))
             return
-        left_s = (
-            aligned_delay_s(DEADLINE_CHECK_S_MAX)
-            if deadline_ms is None
-            else min(DEADLINE_CHECK_S_MAX, max(0.0, (deadline_ms - now_ms) / 1000))
-        )
-        await wait_for_event(self.changed, left_s)
+        if deadline_ms is None:
+            wait_s = aligned_delay_s(DEADLINE_CHECK_S_MAX)
+        else:
+            remaining_s = max(0.0, (deadline_ms - now_ms) / 1000)
+            wait_s = min(DEADLINE_CHECK_S_MAX, remaining_s)
+        await wait_for_event(self.changed, wait_s)
 
     async def _compact_sparse_log(self) -> bool:
         """Copies the oldest live bodies of a sparse log to its end, so that older segments can be deleted.
 
         Returns False if no log is sparse.
         """
-        if self._shard.is_active_leader:
-            for name, queue in self._state.queues.items():
-                log = self._state.body_log(queue)
-                if log is None:
-                    continue
-                if log.size_bytes >= SPARSE_BYTES_MIN and log.end - log.start > SPARSE_RATIO * len(queue.live):
-                    await self._relocate_oldest_bodies(name, queue)
-                    return True
+        if not self._shard.is_active_leader:
+            return False
+        for name, queue in self._state.queues.items():
+            log = self._state.body_log(queue)
+            if log is None or log.size_bytes < SPARSE_BYTES_MIN:
+                continue
+            record_count = log.end - log.start
+            if record_count > SPARSE_RATIO * len(queue.live):
+                await self._relocate_oldest_bodies(name, queue)
+                return True
         return False
 
     async def _relocate_oldest_bodies(self, name: str, queue: Queue) -> None:
-        queue_id = queue.record.id if await self._is_supported(RELOCATION_QUEUE_ID) else b""
+        checks_queue_id = await self._is_supported(RELOCATION_QUEUE_ID)
+        queue_id = queue.record.id if checks_queue_id else b""
         numbers = {offset: number for number, offset in queue.record.copies.items()}
         offsets = list(islice(queue.live, COPY_BATCH_MESSAGES))
         records = await _read_records(self._state, queue, offsets, COPY_BATCH_BYTES)
