@@ -43,8 +43,12 @@ PREFIXED = 4
 DENY = 2
 ALLOW = 3
 
+_USERS_PER_PACER_ENTRY = 50
+_GRANTS_PER_PACER_ENTRY = 4
+"""The numbers of visited users and grants that the pacer counts as one request entry."""
 _KINDS = {2: TOPIC, 3: GROUP, 4: CLUSTER, 5: TRANSACTIONAL_ID}
-_ACTIONS = {2: ALL, **{each.value: each.name.lower() for each in Operation}}
+_ALL_OPERATIONS = 2
+_ACTIONS = {_ALL_OPERATIONS: ALL, **{operation.value: operation.name.lower() for operation in Operation}}
 _KIND_CODES = {kind: code for code, kind in _KINDS.items()}
 _ACTION_CODES: dict[tuple[str, ...], int] = {(action,): code for code, action in _ACTIONS.items()}
 
@@ -70,9 +74,10 @@ def _to_grant(acl: CreateAclsRequest.Creation) -> tuple[str, Grant]:
     name = acl.resource_name
     principal_type, _, user = acl.principal.partition(":")
     is_literal = acl.resource_pattern_type == LITERAL
+    is_prefixed = acl.resource_pattern_type == PREFIXED
     if kind is None or action is None or acl.permission_type not in (ALLOW, DENY):
         reason = "The resource type, operation or permission type is not supported."
-    elif not name or "\0" in name or not (is_literal or acl.resource_pattern_type == PREFIXED):
+    elif not name or "\0" in name or not (is_literal or is_prefixed):
         reason = "The resource must be a literal name or a prefix, and must not be empty."
     elif kind == CLUSTER and not (is_literal and name == CLUSTER_NAME):
         reason = f"The name of the cluster resource is {CLUSTER_NAME}."
@@ -94,7 +99,8 @@ async def _stored_acls(roles: Mapping[str, Role], pacer: RequestPacer) -> list[t
     """Returns each ACL with its role's name and its grant. It skips grants that no ACL can express."""
     stored = []
     async for role in pacer.each(roles.values()):
-        user = role.name.partition(".")[2] or ALL
+        _, _, user = role.name.partition(".")
+        user = user or ALL
         if role.scope != SERVICE or role.name != acl_role_name(SERVICE, user):
             continue
         async for grant in pacer.each(role.grants):
@@ -109,25 +115,28 @@ async def _stored_acls(roles: Mapping[str, Role], pacer: RequestPacer) -> list[t
             if grant.kind in _KIND_CODES and grant.actions in _ACTION_CODES:
                 kind = _KIND_CODES[grant.kind]
                 operation = _ACTION_CODES[grant.actions]
-                acl = Acl(kind, name, pattern, f"User:{user}", ALL, operation, DENY if grant.deny else ALLOW)
+                permission = DENY if grant.deny else ALLOW
+                acl = Acl(kind, name, pattern, f"User:{user}", ALL, operation, permission)
                 stored.append((acl, role.name, grant))
     return stored
 
 
-def _matches(wanted: DescribeAclsRequest, acl: Acl) -> bool:
-    name = wanted.resource_name_filter
-    if wanted.pattern_type_filter != MATCH or name is None:
-        has_name = name in (None, acl.resource_name) and wanted.pattern_type_filter in (ANY, MATCH, acl.pattern_type)
+def _matches(acl_filter: DescribeAclsRequest, acl: Acl) -> bool:
+    name = acl_filter.resource_name_filter
+    pattern_type = acl_filter.pattern_type_filter
+    if pattern_type != MATCH or name is None:
+        matches_name = name in (None, acl.resource_name) and pattern_type in (ANY, MATCH, acl.pattern_type)
+    elif acl.pattern_type == PREFIXED:  # MATCH selects all ACLs that apply to the named resource.
+        matches_name = name.startswith(acl.resource_name)
     else:
-        is_prefix = acl.pattern_type == PREFIXED
-        has_name = name.startswith(acl.resource_name) if is_prefix else acl.resource_name in (name, ALL)
+        matches_name = acl.resource_name in (name, ALL)
     return (
-        has_name
-        and wanted.resource_type_filter in (ANY, acl.resource_type)
-        and wanted.principal_filter in (None, acl.principal)
-        and wanted.host_filter in (None, acl.host)
-        and wanted.operation in (ANY, acl.operation)
-        and wanted.permission_type in (ANY, acl.permission_type)
+        matches_name
+        and acl_filter.resource_type_filter in (ANY, acl.resource_type)
+        and acl_filter.principal_filter in (None, acl.principal)
+        and acl_filter.host_filter in (None, acl.host)
+        and acl_filter.operation in (ANY, acl.operation)
+        and acl_filter.permission_type in (ANY, acl.permission_type)
     )
 
 
@@ -143,15 +152,17 @@ class StoredAclApi:
         if directory is None:
             return DescribeAclsResponse(error_code=ErrorCode.REQUEST_TIMED_OUT, error_message="The ACLs are loading.")
         resources: dict[tuple[int, str, int], DescribeAclsResponse.Resource] = {}
-        async for acl, _, _ in call.pacer.each(await _stored_acls(directory.roles, call.pacer)):
+        stored = await _stored_acls(directory.roles, call.pacer)
+        async for acl, _, _ in call.pacer.each(stored):
             if _matches(request, acl):
-                resource = resources.setdefault(acl[:3], DescribeAclsResponse.Resource(*acl[:3]))
-                resource.acls.append(resource.Acl(*acl[3:]))
+                pattern = (acl.resource_type, acl.resource_name, acl.pattern_type)
+                resource = resources.setdefault(pattern, DescribeAclsResponse.Resource(*pattern))
+                resource.acls.append(resource.Acl(acl.principal, acl.host, acl.operation, acl.permission_type))
         return DescribeAclsResponse(resources=list(resources.values()))
 
     async def create(self, request: CreateAclsRequest, call: RequestContext) -> CreateAclsResponse:
         async def add_grants(change: Change) -> list[CreateAclsResponse.Result]:
-            return [await _add_grant(change, each, call.pacer) for each in request.creations]
+            return [await _add_grant(change, creation, call.pacer) for creation in request.creations]
 
         try:
             results = await self._change(add_grants, len(request.creations), call)
@@ -170,23 +181,18 @@ class StoredAclApi:
             removed: dict[str, set[Grant]] = {}
             entries = [result.MatchingAcl(0, None, *acl) async for acl, _, _ in call.pacer.each(stored)]
             characters = 0
-            for wanted in request.filters:
-                found = result()
-                results.append(found)
+            for acl_filter in request.filters:
+                filter_result = result()
+                results.append(filter_result)
                 async for (acl, role, grant), entry in call.pacer.each(zip(stored, entries, strict=True)):
-                    if _matches(wanted, acl):
+                    if _matches(acl_filter, acl):
                         characters += len(acl.resource_name) + len(acl.principal)
                         if characters > MATCHED_CHARACTERS_MAX:
                             raise ChangeRejected("limit", "the filters match too many ACLs; send fewer filters")
-                        found.matching_acls.append(entry)
+                        filter_result.matching_acls.append(entry)
                         removed.setdefault(role, set()).add(grant)
             for role, grants in removed.items():
-                # The removal of a role visits every user.
-                await call.pacer.count(len(change.roles[role].grants) + len(change.users) // 50)
-                if kept := tuple(each for each in change.roles[role].grants if each not in grants):
-                    change.update_role(role, grants=kept)
-                else:
-                    change.remove_role(role)
+                await _remove_grants(change, role, grants, call.pacer)
             return results
 
         try:
@@ -201,19 +207,31 @@ class StoredAclApi:
             raise KafkaApiError(ErrorCode.INVALID_REQUEST, f"A request can have at most {ENTRIES_MAX} entries.")
         try:
             async with self._changing:
-                changed: tuple[T, list[str]] = await self._users.change(edit, actor=session_of(call).principal.name)
-            return changed[0]
+                outcome: tuple[T, list[str]] = await self._users.change(edit, actor=session_of(call).principal.name)
+            result, _ = outcome
+            return result
         except ChangeRejected as error:
             raise KafkaApiError(ErrorCode.INVALID_REQUEST, str(error)) from error
         except KvError as error:
             raise KafkaApiError(ErrorCode.REQUEST_TIMED_OUT, "kv, which stores the ACLs, is unavailable.") from error
 
 
+async def _remove_grants(change: Change, role: str, grants: set[Grant], pacer: RequestPacer) -> None:
+    """Removes grants from a role, and removes the role if it has no others."""
+    # The removal of a role visits every user.
+    await pacer.count(len(change.roles[role].grants) + len(change.users) // _USERS_PER_PACER_ENTRY)
+    remaining = tuple(grant for grant in change.roles[role].grants if grant not in grants)
+    if remaining:
+        change.update_role(role, grants=remaining)
+    else:
+        change.remove_role(role)
+
+
 async def _add_grant(change: Change, acl: CreateAclsRequest.Creation, pacer: RequestPacer) -> CreateAclsResponse.Result:
     try:
         name, grant = _to_grant(acl)
         role = change.role(name) if name in change.roles else change.add_role(name)
-        await pacer.count(1 + len(role.grants) // 4)
+        await pacer.count(1 + len(role.grants) // _GRANTS_PER_PACER_ENTRY)
         if grant not in role.grants:
             change.update_role(name, grants=(*role.grants, grant))
     except (KafkaApiError, ChangeRejected) as error:

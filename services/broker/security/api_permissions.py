@@ -1,7 +1,7 @@
 """The permission of every Kafka API. The operations and error codes are those of Kafka's authorizer."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -45,13 +45,15 @@ def _each_topic(operation: Op, reject: Rejection = topic_errors) -> Check:
 
 
 def _each_config(operation: Op, results: str, result: Callable[..., Any]) -> Check:
-    return require_each(
-        operation,
-        lambda each: (TOPIC, each.resource_name) if each.resource_type == ResourceType.TOPIC else cluster(each),
-        "resources",
-        results,
-        simple(lambda each, code: result(code, None, each.resource_type, each.resource_name)),
-    )
+    def resource_of(entry: Any) -> Resource:
+        if entry.resource_type == ResourceType.TOPIC:
+            return TOPIC, entry.resource_name
+        return cluster(entry)
+
+    def reject(entry: Any, code: ErrorCode) -> Any:
+        return result(code, None, entry.resource_type, entry.resource_name)
+
+    return require_each(operation, resource_of, "resources", results, simple(reject))
 
 
 def _produce(handler: Handler) -> Handler:
@@ -84,7 +86,8 @@ async def _has_transactional_batch(request: records.ProduceRequest, pacer: Reque
         for partition in topic.partitions:
             if pacer.should_yield():
                 await asyncio.sleep(0)
-            if (batch := partition.records) is not None and len(batch) >= HEADER_BYTES:
+            batch = partition.records
+            if batch is not None and len(batch) >= HEADER_BYTES:
                 header = parse_header_at(batch)
                 if header.magic == MAGIC and header.is_transactional:
                     return True
@@ -94,10 +97,12 @@ async def _has_transactional_batch(request: records.ProduceRequest, pacer: Reque
 async def _hide_topics(
     request: admin.MetadataRequest, response: admin.MetadataResponse, session: ClientSession, pacer: RequestPacer
 ) -> None:
-    names = {each.name async for each in pacer.each(request.topics or ())}
-    ids = {each.topic_id async for each in pacer.each(request.topics or ())}
-    found, response.topics = response.topics, []
-    async for topic in pacer.each(found):
+    """Omits the topics that the client may not describe. Those that the request names get an error instead."""
+    names = {topic.name async for topic in pacer.each(request.topics or ())}
+    ids = {topic.topic_id async for topic in pacer.each(request.topics or ())}
+    all_topics = response.topics
+    response.topics = []
+    async for topic in pacer.each(all_topics):
         if topic.name is None or session.may_describe(topic.name):
             response.topics.append(topic)
         elif request.topics and not session.authorize_describe(topic.name):
@@ -108,9 +113,9 @@ async def _hide_topics(
 
 
 async def _mask_topic_operations(_: object, response: Any, session: ClientSession, pacer: RequestPacer) -> None:
-    async for each in pacer.each(response.topics):
-        mask = each.topic_authorized_operations
-        each.topic_authorized_operations = session.authorized_operations(mask, TOPIC, each.name)
+    async for topic in pacer.each(response.topics):
+        mask = topic.topic_authorized_operations
+        topic.topic_authorized_operations = session.authorized_operations(mask, TOPIC, topic.name)
 
 
 async def _mask_cluster_operations(_: object, response: Any, session: ClientSession, _pacer: RequestPacer) -> None:
@@ -121,23 +126,24 @@ async def _mask_cluster_operations(_: object, response: Any, session: ClientSess
 async def _mask_group_operations(
     _: object, response: groups.DescribeGroupsResponse, session: ClientSession, pacer: RequestPacer
 ) -> None:
-    async for each in pacer.each(response.groups):
-        each.authorized_operations = session.authorized_operations(each.authorized_operations, GROUP, each.group_id)
+    async for group in pacer.each(response.groups):
+        group.authorized_operations = session.authorized_operations(group.authorized_operations, GROUP, group.group_id)
 
 
 async def _hide_transaction_topics(_: object, response: Any, session: ClientSession, pacer: RequestPacer) -> None:
-    async for each in pacer.each(response.transaction_states):
-        each.topics = [topic async for topic in pacer.each(each.topics) if session.may_describe(topic.name)]
+    async for state in pacer.each(response.transaction_states):
+        state.topics = [topic async for topic in pacer.each(state.topics) if session.may_describe(topic.name)]
 
 
 def _find_coordinator(handler: Handler) -> Handler:
     async def checked(request: groups.FindCoordinatorRequest, call: RequestContext) -> Any:
         kind = TRANSACTIONAL_ID if request.key_type == TRANSACTION else GROUP
         if call.version < 4:
-            return await require(Op.DESCRIBE, named(kind, "key"))(handler)(request, call)
+            check = require(Op.DESCRIBE, named(kind, "key"))
+            return await check(handler)(request, call)
 
         def reject(key: str, code: ErrorCode) -> Any:
-            return groups.FindCoordinatorResponse.Coordinator(key, -1, "", -1, code)
+            return groups.FindCoordinatorResponse.Coordinator(key, node_id=-1, host="", port=-1, error_code=code)
 
         check = require_each(Op.DESCRIBE, named(kind), "coordinator_keys", "coordinators", simple(reject))
         return await check(handler)(request, call)
@@ -157,14 +163,20 @@ def _offset_fetch(handler: Handler) -> Handler:
     async def hide_topics(
         request: groups.OffsetFetchRequest, response: Any, session: ClientSession, pacer: RequestPacer
     ) -> None:
-        named_topics = {each.group_id: each.topics async for each in pacer.each(request.groups)}
+        topics_by_group = {group.group_id: group.topics async for group in pacer.each(request.groups)}
+        # Before version 8, the response itself has the fields of its only group.
         async for group in pacer.each(response.groups or [response]):
-            is_named = (request.topics if group is response else named_topics[group.group_id]) is not None
-            group.topics = [
-                topic if session.authorize_describe(topic.name) else await reject_topic(topic, _TOPIC_DENIED, pacer)
-                async for topic in pacer.each(group.topics)
-                if is_named or session.may_describe(topic.name)
-            ]
+            requested_topics = request.topics if group is response else topics_by_group[group.group_id]
+            visible = []
+            async for topic in pacer.each(group.topics):
+                # A request for all topics omits the denied ones, instead of reporting errors.
+                if requested_topics is None and not session.may_describe(topic.name):
+                    continue
+                if session.authorize_describe(topic.name):
+                    visible.append(topic)
+                else:
+                    visible.append(await reject_topic(topic, _TOPIC_DENIED, pacer))
+            group.topics = visible
 
     filtered = edit_response(hide_topics)(handler)
     single = require(Op.DESCRIBE, _GROUP, reject)(filtered)
@@ -175,7 +187,11 @@ def _offset_fetch(handler: Handler) -> Handler:
         "groups",
         simple(lambda each, code: groups.OffsetFetchResponse.Group(each.group_id, [], code)),
     )(filtered)
-    return lambda request, call: (batched if call.version >= 8 else single)(request, call)
+
+    def checked(request: groups.OffsetFetchRequest, call: RequestContext) -> Awaitable[Any]:
+        return batched(request, call) if call.version >= 8 else single(request, call)
+
+    return checked
 
 
 def _init_producer_id(handler: Handler) -> Handler:
@@ -207,11 +223,13 @@ def _add_partitions_to_transaction(handler: Handler) -> Handler:
             }
             if not denied:
                 return await handler(request, call)
-            others = ErrorCode.OPERATION_NOT_ATTEMPTED
+            other_error = ErrorCode.OPERATION_NOT_ATTEMPTED
         else:
             denied = set()
-            others = DENIAL_CODES[TRANSACTIONAL_ID]
-        errors = await call.pacer.partition_errors(topics, lambda name, _: _TOPIC_DENIED if name in denied else others)
+            other_error = DENIAL_CODES[TRANSACTIONAL_ID]
+        errors = await call.pacer.partition_errors(
+            topics, lambda name, _: _TOPIC_DENIED if name in denied else other_error
+        )
         return transactions.AddPartitionsToTxnResponse(results_by_topic_v3_and_below=errors)
 
     return checked
@@ -230,9 +248,8 @@ def _delete_topics(node: BrokerNode) -> Check:
 
         async def checked(request: admin.DeleteTopicsRequest, call: RequestContext) -> Any:
             await node.refresh_catalog()
-            request.topics = request.topics or [
-                request.Topic(name) async for name in call.pacer.each(request.topic_names)
-            ]
+            if not request.topics:
+                request.topics = [request.Topic(name) async for name in call.pacer.each(request.topic_names)]
             request.topic_names = []
             return await inner(request, call)
 
@@ -242,13 +259,11 @@ def _delete_topics(node: BrokerNode) -> Check:
 
 
 async def _reject_markers(request: transactions.WriteTxnMarkersRequest, code: ErrorCode, pacer: RequestPacer) -> Any:
-    response = transactions.WriteTxnMarkersResponse
-    return response(
-        [
-            response.Marker(each.producer_id, await pacer.partition_errors(each.topics, lambda *_: code))
-            async for each in pacer.each(request.markers)
-        ]
-    )
+    markers = []
+    async for marker in pacer.each(request.markers):
+        errors = await pacer.partition_errors(marker.topics, lambda *_: code)
+        markers.append(transactions.WriteTxnMarkersResponse.Marker(marker.producer_id, errors))
+    return transactions.WriteTxnMarkersResponse(markers)
 
 
 async def _reject_election(request: admin.ElectLeadersRequest, code: ErrorCode, pacer: RequestPacer) -> Any:
@@ -284,7 +299,11 @@ def api_permissions(node: BrokerNode) -> dict[type, Sequence[Check]]:
             _each_topic(Op.DESCRIBE, per_partition(records.OffsetForLeaderEpochResponse.Partition))
         ],
         records.DeleteRecordsRequest: [_each_topic(Op.DELETE, per_partition(records.DeleteRecordsResponse.Partition))],
-        admin.MetadataRequest: [*map(edit_response, (_mask_cluster_operations, _mask_topic_operations, _hide_topics))],
+        admin.MetadataRequest: [
+            edit_response(_mask_cluster_operations),
+            edit_response(_mask_topic_operations),
+            edit_response(_hide_topics),
+        ],
         admin.DescribeClusterRequest: [edit_response(_mask_cluster_operations)],
         admin.DescribeTopicPartitionsRequest: [edit_response(_mask_topic_operations), checked_by_handler],
         admin.CreateTopicsRequest: [

@@ -21,7 +21,9 @@ UNPACED_ENTRIES_MAX = 100
 
 def named(kind: str, field: str = "") -> ResourceOf:
     """Returns a function that finds a resource's name in a field, or without `field` takes its argument as the name."""
-    return (lambda entry: (kind, getattr(entry, field))) if field else (lambda name: (kind, name))
+    if field:
+        return lambda entry: (kind, getattr(entry, field))
+    return lambda name: (kind, name)
 
 
 def cluster(_: object) -> Resource:
@@ -80,7 +82,7 @@ def require_each(operation: Operation, resource_of: ResourceOf, entries: str, re
             client_request = session_of(call).request
 
             def add_errors(response: Any) -> Any:
-                if response is None:
+                if response is None:  # The client expects no response, as in a Produce request with `acks=0`.
                     client_request.omits_successes = bool(allowed)
                     raise UnackedRequestError(request.response(**{results: errors}))
                 getattr(response, results).extend(errors)
@@ -90,7 +92,8 @@ def require_each(operation: Operation, resource_of: ResourceOf, entries: str, re
                 return add_errors(await result())
 
             result = await handler(request, call)
-            return complete_deferred if callable(result) else add_errors(result)
+            is_deferred = callable(result)
+            return complete_deferred if is_deferred else add_errors(result)
 
         return checked
 
@@ -117,7 +120,7 @@ def list_describable(resource_of: ResourceOf, results: str) -> Check:
     async def omit(_: object, response: Any, session: ClientSession, pacer: RequestPacer) -> None:
         listed = getattr(response, results)
         listed[:] = [
-            each async for each in pacer.each(listed) if session.allows(Operation.DESCRIBE, *resource_of(each))
+            entry async for entry in pacer.each(listed) if session.allows(Operation.DESCRIBE, *resource_of(entry))
         ]
 
     return edit_response(omit)

@@ -39,8 +39,10 @@ CACHED_NAME_LENGTH_MAX = 256
 MECHANISMS = {"PLAIN": "", "SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 """The SASL mechanisms, with the hash function of each SCRAM variant."""
 
-_LOGIN_KEYS = frozenset(each.api.key for each in (ApiVersionsRequest, SaslHandshakeRequest, SaslAuthenticateRequest))
-_NOTHING = Policy(())
+_LOGIN_KEYS = frozenset(
+    request.api.key for request in (ApiVersionsRequest, SaslHandshakeRequest, SaslAuthenticateRequest)
+)
+_EMPTY_POLICY = Policy(())
 
 
 class _State(Enum):
@@ -71,15 +73,19 @@ class ClientSession:
         self._peer = f"{address[0]}:{address[1]}" if isinstance(address, tuple) else ""
         self._state = _State.INITIAL
         self._algorithm = ""
+        """The hash function of the selected SCRAM mechanism, or an empty string for PLAIN."""
         self._scram: ScramExchange | None = None
-        self._source: Policy | None = None
-        self._operations = _NOTHING
+        """The SCRAM exchange between its first and its final message."""
+        self._compiled_policy: Policy | None = None
+        """The policy from which `_operations` and `_decisions` were derived."""
+        self._operations = _EMPTY_POLICY
         self._decisions: dict[tuple[Operation, str, str | None], bool] = {}
         self._timer: asyncio.TimerHandle | None = None
         self.expects_token = False
         """Whether the next frame is a SASL message without a request header."""
         self.principal = self._certificate_owner(transport) or access.anonymous
         self._is_admitted = self._has_access()
+        """Whether the connection may send requests other than those of a login."""
         connection.limit_frames(is_limited=not self._is_admitted)
         if not self._is_admitted:
             self._timer = asyncio.get_running_loop().call_later(LOGIN_S_MAX, connection.abort)
@@ -101,7 +107,10 @@ class ClientSession:
 
     def _has_access(self) -> bool:
         policy = self.principal.policy
-        return policy is not None and (self.principal is not self._access.anonymous or bool(policy.grants))
+        if policy is None:
+            return False
+        is_anonymous = self.principal is self._access.anonymous
+        return not is_anonymous or bool(policy.grants)
 
     def _close_if_revoked(self) -> None:
         if self._is_admitted and not self._has_access():
@@ -127,10 +136,12 @@ class ClientSession:
 
     def handshake(self, mechanism: str, version: int) -> ErrorCode:
         """Selects the SASL mechanism."""
-        if self._state is not _State.INITIAL or mechanism not in MECHANISMS:
-            is_repeated = self._state is not _State.INITIAL
+        if self._state is not _State.INITIAL:
             self._fail()
-            return ErrorCode.ILLEGAL_SASL_STATE if is_repeated else ErrorCode.UNSUPPORTED_SASL_MECHANISM
+            return ErrorCode.ILLEGAL_SASL_STATE
+        if mechanism not in MECHANISMS:
+            self._fail()
+            return ErrorCode.UNSUPPORTED_SASL_MECHANISM
         self._algorithm = MECHANISMS[mechanism]
         self.expects_token = version == 0
         self._state = _State.TOKENS if self.expects_token else _State.REQUESTS
@@ -190,7 +201,7 @@ class ClientSession:
 
     def allows(self, operation: Operation, kind: str, name: str | None = None) -> bool:
         """Returns whether the client may perform an operation on a resource, or (None) on all of its type."""
-        if self.principal.policy is not self._source:
+        if self.principal.policy is not self._compiled_policy:
             self._compile()
         decision = self._decisions.get((operation, kind, name))
         if decision is None:
@@ -205,7 +216,9 @@ class ClientSession:
         """Returns the result of `allows`, and reports a denial to the pipeline."""
         if self.allows(operation, kind, name):
             return True
-        detail = f"{operation.name.lower()} {kind}" + ("" if name is None else f" {name[:CACHED_NAME_LENGTH_MAX]!r}")
+        detail = f"{operation.name.lower()} {kind}"
+        if name is not None:
+            detail += f" {name[:CACHED_NAME_LENGTH_MAX]!r}"
         self.request.deny_once(detail)
         return False
 
@@ -227,23 +240,29 @@ class ClientSession:
 
     def may_produce_idempotently(self) -> bool:
         """Authorizes a producer ID, which needs write access to some topic or the cluster operation (KIP-679)."""
-        if self.principal.policy is not self._source:
+        if self.principal.policy is not self._compiled_policy:
             self._compile()
         # A range that the client may write begins at the start of an allowance or at the end of a denial.
         starts = (grant.end if grant.deny else grant.start for grant in self._operations.grants)
-        return any(self._operations.allows("write", start, TOPIC) for start in starts) or self.authorize(
-            Operation.IDEMPOTENT_WRITE, CLUSTER
-        )
+        if any(self._operations.allows("write", start, TOPIC) for start in starts):
+            return True
+        return self.authorize(Operation.IDEMPOTENT_WRITE, CLUSTER)
 
     def authorized_operations(self, supported: int, kind: str, name: str | None = None) -> int:
         """Returns the bits of `supported` whose operations the client may perform. A negative value is unchanged."""
         if supported < 0:
             return supported
-        return sum(1 << each for each in Operation if supported >> each & 1 and self.allows(each, kind, name))
+        authorized = 0
+        for operation in Operation:
+            bit = 1 << operation
+            if supported & bit and self.allows(operation, kind, name):
+                authorized |= bit
+        return authorized
 
     def _compile(self) -> None:
-        self._source = policy = self.principal.policy
-        self._operations = _NOTHING if policy is None else compile_operations(policy)
+        policy = self.principal.policy
+        self._compiled_policy = policy
+        self._operations = _EMPTY_POLICY if policy is None else compile_operations(policy)
         self._decisions.clear()
 
 
