@@ -74,30 +74,35 @@ class Appender:
         while self._can_flush():
             batches: list[_Batch] = []
             size = 0
-            is_shared = False
+            has_small_producer = False
             while self._queued_batches and size < COMMAND_BYTES:
                 connection = next(iter(self._queued_batches))
-                if batches and size + len(self._queued_batches[connection][0][1]) > COMMAND_BYTES:
+                queue = self._queued_batches[connection]
+                _, next_batch, _ = queue[0]
+                if batches and size + len(next_batch) > COMMAND_BYTES:
                     break
-                own = self._queued_batches.pop(connection)
+                del self._queued_batches[connection]
                 quantum_end = size + QUANTUM_BYTES
-                while own and size < quantum_end:
-                    batches.append(own.popleft())
-                    size += len(batches[-1][1])
-                if own:
-                    self._queued_batches[connection] = own
+                while queue and size < quantum_end:
+                    entry = queue.popleft()
+                    _, batch, _ = entry
+                    batches.append(entry)
+                    size += len(batch)
+                if queue:  # The connection moves to the end of the round.
+                    self._queued_batches[connection] = queue
                 # A connection that did not use its quantum counts as a small producer.
-                is_shared |= size < quantum_end
+                if size < quantum_end:
+                    has_small_producer = True
             self._waiting_bytes -= size
             self._in_flight += 1
             self._in_flight_bytes += size
             # Tasks start in creation order, so the proposals stay in order.
-            command = self._propose(batches, size, is_shared=is_shared)
+            command = self._propose(batches, size, has_small_producer=has_small_producer)
             task = asyncio.get_running_loop().create_task(command, name="append")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    async def _propose(self, batches: list[_Batch], size: int, *, is_shared: bool) -> None:
+    async def _propose(self, batches: list[_Batch], size: int, *, has_small_producer: bool) -> None:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         leadership = self._shard.leadership
@@ -110,17 +115,20 @@ class Appender:
             code = ErrorCode.NOT_LEADER_OR_FOLLOWER if error.definite else ErrorCode.REQUEST_TIMED_OUT
             results = [AppendResult(code)] * len(batches)
         finally:
-            if is_shared and loop.time() - began_s > SMALL_PRODUCER_LATENCY_S_MAX:
+            if has_small_producer and loop.time() - began_s > SMALL_PRODUCER_LATENCY_S_MAX:
                 self._in_flight_bytes_max = IN_FLIGHT_BYTES_MIN
             else:
+                # The limit recovers gradually, by an eighth of the bytes of each command.
                 self._in_flight_bytes_max = min(IN_FLIGHT_BYTES_MAX, self._in_flight_bytes_max + size // 8)
             self._in_flight -= 1
             self._in_flight_bytes -= size
             self._schedule_flush()
         if self._shard.leadership != leadership:
             # The command may have overtaken one that the leader change lost. The producer must retry, not start anew.
-            moved = AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER)
-            results = [moved if each.error == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER else each for each in results]
+            not_leader = AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+            results = [
+                not_leader if result.error == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER else result for result in results
+            ]
         for (_, _, future), result in zip(batches, results, strict=True):
             if not future.done():
                 future.set_result(result)

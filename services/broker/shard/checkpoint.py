@@ -52,25 +52,28 @@ class Checkpoint(msgspec.Struct, frozen=True):
 class ShardDisk:
     """A shard's partition logs and checkpoint file. Implements `cluster.replica.interface.DurableState`."""
 
-    def __init__(self, disk: Disk, directory: str, store: LogStore, found: Checkpoint) -> None:
-        self._kept_until_s = 0.0
+    def __init__(self, disk: Disk, directory: str, store: LogStore, checkpoint: Checkpoint) -> None:
+        self._retain_obsolete_until_s = 0.0
         self._storing = asyncio.Lock()
         self._is_invalidated = False
-        self.initial_checkpoint = found
-        self.checkpointed_logs: Mapping[str, LogState] = {each.log_name: each.log for each in found.partitions}
+        self.initial_checkpoint = checkpoint
+        self.checkpointed_logs: Mapping[str, LogState] = {
+            partition.log_name: partition.log for partition in checkpoint.partitions
+        }
         """The logs as of the last checkpoint, which is the state that survives a crash."""
         self.store = store
         self.pending_logs: Collection[str] = ()
         """The partition logs whose segments are still being copied to install a snapshot."""
-        self.partitions = Partitions(store, found.partitions)
-        self.index = found.index
-        self.replica_metadata = found.note
+        self.partitions = Partitions(store, checkpoint.partitions)
+        self.index = checkpoint.index
+        self.replica_metadata = checkpoint.note
         self.save_sections: Callable[[], dict[int, bytes]] = lambda: {}  # noqa: PIE807
         self.pause = store.pause
         self.close = store.close
         self._disk = disk
         self._path = f"{directory}/checkpoint"
-        self._recorded: Callable[[], tuple[int, bytes]] = lambda: (found.index, found.note)
+        self._applied_position: Callable[[], tuple[int, bytes]] = lambda: (checkpoint.index, checkpoint.note)
+        """Returns the Raft index and the replica metadata for the next checkpoint."""
 
     @staticmethod
     async def open(
@@ -81,24 +84,25 @@ class ShardDisk:
         The callback `elsewhere` reads segments that only other brokers store. Raises DamagedCheckpoint and OSError.
         """
         await disk.make_directory(directory)
-        await disk.sync_directory(directory.rpartition("/")[0] or ".")
-        found = Checkpoint(0, b"", [], {})
+        parent, _, _ = directory.rpartition("/")
+        await disk.sync_directory(parent or ".")
+        checkpoint = Checkpoint(index=0, note=b"", partitions=[], sections={})
         if keep and await disk.exists(f"{directory}/checkpoint"):
-            found = _decode_checkpoint(await disk.read(f"{directory}/checkpoint"))
-        states = {each.log_name: each.log for each in found.partitions}
+            checkpoint = _decode_checkpoint(await disk.read(f"{directory}/checkpoint"))
+        states = {partition.log_name: partition.log for partition in checkpoint.partitions}
         store = await LogStore.open(disk, f"{directory}/logs", RecordBatchFraming(), states, elsewhere=elsewhere)
-        return ShardDisk(disk, directory, store, found)
+        return ShardDisk(disk, directory, store, checkpoint)
 
     def record_applied(self, index: int, note: Callable[[], bytes]) -> None:
-        self._recorded = lambda: (index, note())
+        self._applied_position = lambda: (index, note())
 
     async def commit_restore(self, index: int, note: bytes) -> None:
-        self._recorded = lambda: (index, note)
+        self._applied_position = lambda: (index, note)
         await self.persist()
 
     async def persist(self) -> None:
         # No await until everything is captured, so the checkpoint is consistent.
-        index, note = self._recorded()
+        index, note = self._applied_position()
         logs = self.store.capture_checkpoint()
         data = msgspec.msgpack.encode(
             Checkpoint(index, note, self.partitions.checkpoint_records(), self.save_sections())
@@ -108,7 +112,8 @@ class ShardDisk:
         async with self._storing:
             if self._is_invalidated:
                 return
-            await replace_file(self._disk, self._path, google_crc32c.value(data).to_bytes(_CRC_BYTES, "big") + data)
+            checksum = google_crc32c.value(data).to_bytes(_CRC_BYTES, "big")
+            await replace_file(self._disk, self._path, checksum + data)
         self.checkpointed_logs = logs.states
         failpoint(AFTER_CHECKPOINT)
         if self._may_remove_files():
@@ -119,7 +124,7 @@ class ShardDisk:
         return self.store.has_obsolete_files and self._may_remove_files()
 
     def _may_remove_files(self) -> bool:
-        return asyncio.get_running_loop().time() >= self._kept_until_s
+        return asyncio.get_running_loop().time() >= self._retain_obsolete_until_s
 
     async def invalidate_checkpoint(self) -> None:
         """Invalidates the checkpoint. The process must exit; the next start rebuilds the shard from other replicas."""
@@ -129,7 +134,7 @@ class ShardDisk:
 
     def retain_obsolete_segments(self) -> None:
         """Suspends the deletion of obsolete segments for `OBSOLETE_RETENTION_S`, because another broker is copying."""
-        self._kept_until_s = asyncio.get_running_loop().time() + OBSOLETE_RETENTION_S
+        self._retain_obsolete_until_s = asyncio.get_running_loop().time() + OBSOLETE_RETENTION_S
 
     @property
     def must_pause(self) -> bool:
@@ -169,27 +174,28 @@ class PersistentShardMachine(ShardMachine):
 
     async def restore(self, chunks: AsyncIterator[bytes]) -> None:
         try:
-            snapshot = msgspec.msgpack.decode(b"".join([chunk async for chunk in chunks]), type=Snapshot)
+            data = b"".join([chunk async for chunk in chunks])
+            snapshot = msgspec.msgpack.decode(data, type=Snapshot)
         except DECODE_ERRORS as error:
             raise ValueError(f"not a shard's state: {error}") from error
         store = self._disk.store
-        states = {each.log_name: each.log for each in snapshot.partitions}
+        states = {partition.log_name: partition.log for partition in snapshot.partitions}
         missing = store.missing_segments(states)
-        self._disk.pending_logs = {each.log for each in missing}
-        for each in missing:
-            await self._copy_with_retry(each, snapshot.source)
+        self._disk.pending_logs = {segment.log for segment in missing}
+        for segment in missing:
+            await self._copy_with_retry(segment, snapshot.source)
         await store.restore(states)
         self._disk.partitions.load(snapshot.partitions)
         self.load(snapshot.sections)
         self._disk.pending_logs = ()
 
-    async def _copy_with_retry(self, lacking: MissingSegment, source: int) -> None:
+    async def _copy_with_retry(self, missing: MissingSegment, source: int) -> None:
         """Copies a segment, retrying indefinitely because the Raft log already refers to the snapshot. Raises
         ValueError if the source has deleted the segment, in which case a newer snapshot is needed.
         """
         while True:
             try:
-                return await self._copy(lacking, source)
+                return await self._copy(missing, source)
             except FileNotFoundError as error:
                 raise ValueError(f"the snapshot is too old: {error}") from error
             except SyncFailed:

@@ -24,8 +24,10 @@ PartitionKey = tuple[bytes, int]
 QUEUE_LOG = -1
 """The partition number that identifies a queue's log, whose topic ID is the queue's ID."""
 
+_APPEND_TAG = 0
+"""The first byte of an append command. No other command starts with it."""
 _APPEND = struct.Struct(">BqiI")
-"""Append header: a zero byte (unique among commands), the time in milliseconds, the leader epoch, the batch count."""
+"""The header of an append command: `_APPEND_TAG`, the time in milliseconds, the leader epoch and the batch count."""
 _BATCH = struct.Struct(">16siI")
 """The header of each batch in an append command: topic ID, partition number and batch length."""
 
@@ -119,7 +121,7 @@ class Partition:
 
     def leader_epoch_at(self, offset: int) -> int:
         """Returns the leader epoch of an offset: the latest epoch for the log end, and -1 for offset -1."""
-        return next((each.epoch for each in reversed(self.epochs) if each.start <= offset), -1)
+        return next((entry.epoch for entry in reversed(self.epochs) if entry.start <= offset), -1)
 
     def advance_log_start(self, offset: int) -> None:
         """Advances the log start offset, retaining the files that the next pending compaction needs."""
@@ -130,12 +132,15 @@ class Partition:
 
     def end_offset_for_epoch(self, epoch: int) -> EpochEntry:
         """Returns the largest leader epoch not above `epoch`, and the offset at which it ends (KIP-101)."""
-        found = EpochEntry(-1, -1)
+        result = EpochEntry(-1, -1)
+        # An epoch ends where the next one starts, and the last one at the end of the log.
+        ends = [entry.start for entry in self.epochs[1:]]
+        ends.append(self.log.end)
         # A partition without records has an end but no epoch.
-        for each, after in zip(self.epochs, [*(next_.start for next_ in self.epochs[1:]), self.log.end], strict=False):
-            if each.epoch <= epoch:
-                found = EpochEntry(each.epoch, after)
-        return found
+        for entry, end in zip(self.epochs, ends, strict=False):
+            if entry.epoch <= epoch:
+                result = EpochEntry(entry.epoch, end)
+        return result
 
 
 class Partitions:
@@ -150,19 +155,16 @@ class Partitions:
 
     def load(self, records: Sequence[PartitionRecord]) -> None:
         """Replaces all partitions with `records`, and wakes their waiters. The store must have opened the logs."""
-        before = self._partitions
-        self._partitions = {
-            (each.topic_id, each.number): Partition(
-                (each.topic_id, each.number),
-                self._store.logs[each.log_name],
-                each.producers,
-                each.epochs,
-                list(each.compactions),
-                each.clean_to,
+        loaded = {}
+        for record in records:
+            key = (record.topic_id, record.number)
+            log = self._store.logs[record.log_name]
+            loaded[key] = Partition(
+                key, log, record.producers, record.epochs, list(record.compactions), record.clean_to
             )
-            for each in records
-        }
-        for partition in before.values():
+        replaced = self._partitions
+        self._partitions = loaded
+        for partition in replaced.values():
             for notify in tuple(partition.watchers):
                 notify()
 
@@ -182,17 +184,17 @@ class Partitions:
         return not self._store.corrupt_segments
 
     def apply(self, command: memoryview) -> object:
-        if command and not command[0]:
+        if command and command[0] == _APPEND_TAG:
             return self._apply_append(command)
         return self._codec.apply(command, self)
 
     def get_or_create(self, topic_id: bytes, number: int) -> Partition:
         key = (topic_id, number)
-        found = self._partitions.get(key)
-        if found is None:
+        partition = self._partitions.get(key)
+        if partition is None:
             log = self._store.create(log_name(topic_id, number))
-            found = self._partitions[key] = Partition(key, log, PartitionProducers(), [])
-        return found
+            partition = self._partitions[key] = Partition(key, log, PartitionProducers(), [])
+        return partition
 
     def _apply_append(self, command: memoryview) -> list[AppendResult]:
         _, now_ms, epoch, count = _APPEND.unpack_from(command)
@@ -210,19 +212,21 @@ class Partitions:
         """Checks a batch against the producer state, assigns its offsets and appends it."""
         header = parse_header_at(batch)
         log = partition.log
-        is_timed = header.attributes & LOG_APPEND_TIME
-        checked = partition.producers.check(header)
-        if isinstance(checked, DuplicateBatch):
-            return AppendResult(ErrorCode.NONE, checked.base_offset, log.start, checked.appended_ms if is_timed else -1)
-        if checked is not ErrorCode.NONE:
-            return AppendResult(checked)
+        uses_append_time = header.attributes & LOG_APPEND_TIME
+        verdict = partition.producers.check(header)
+        if isinstance(verdict, DuplicateBatch):
+            time_ms = verdict.appended_ms if uses_append_time else -1
+            return AppendResult(ErrorCode.NONE, verdict.base_offset, log.start, time_ms)
+        if verdict is not ErrorCode.NONE:
+            return AppendResult(verdict)
         # A re-proposed command may be applied after those of a later leader.
         if not partition.epochs or epoch > partition.epochs[-1].epoch:
             partition.epochs.append(EpochEntry(epoch, log.end))
         base_offset = log.end
         partition.producers.record_append(header, base_offset, now_ms)
         partition.append(batch, header)
-        return AppendResult(ErrorCode.NONE, base_offset, log.start, header.max_timestamp if is_timed else -1)
+        time_ms = header.max_timestamp if uses_append_time else -1
+        return AppendResult(ErrorCode.NONE, base_offset, log.start, time_ms)
 
     def drop(self, partition: Partition) -> None:
         del self._partitions[partition.key]
@@ -232,10 +236,15 @@ class Partitions:
         # Skip unused partitions: a read creates one too, but not on every replica.
         return [
             PartitionRecord(
-                *each.key, each.log.capture_state(), each.producers, each.epochs, each.compactions, each.clean_to
+                *partition.key,
+                partition.log.capture_state(),
+                partition.producers,
+                partition.epochs,
+                partition.compactions,
+                partition.clean_to,
             )
-            for each in self
-            if each.log.end or each.producers.known
+            for partition in self
+            if partition.log.end or partition.producers.known
         ]
 
 
@@ -243,7 +252,7 @@ def encode_append_command(batches: Sequence[tuple[PartitionKey, memoryview]], ep
     """Encodes a command that appends batches from `parse_produced_batch` and returns `AppendResult`s."""
     parts: list[bytes | memoryview] = [
         bytes((ShardSectionId.PARTITIONS,)),
-        _APPEND.pack(0, now_ms, epoch, len(batches)),
+        _APPEND.pack(_APPEND_TAG, now_ms, epoch, len(batches)),
     ]
     for (topic_id, number), batch in batches:
         parts += (_BATCH.pack(topic_id, number, len(batch)), batch)
@@ -275,9 +284,11 @@ class DropTopics(PartitionsCommand[None], tag="DropTopics"):
     topic_ids: list[bytes]
 
     def apply(self, state: Partitions) -> None:
-        gone = set(self.topic_ids)
-        for partition in [each for each in state if each.key[0] in gone]:
-            state.drop(partition)
+        deleted = set(self.topic_ids)
+        for partition in list(state):
+            topic_id, _ = partition.key
+            if topic_id in deleted:
+                state.drop(partition)
 
 
 class ScheduleCompactions(PartitionsCommand[None], tag="Compact"):
@@ -351,9 +362,12 @@ class EndTransaction(PartitionsCommand[None], tag="EndTransaction"):
         )
         for key in self.partitions:
             partition = state.get(*key)
-            if partition is not None and partition.producers.end_transaction(
+            if partition is None:
+                continue
+            needs_marker = partition.producers.end_transaction(
                 self.producer_id, self.producer_epoch, self.committed, partition.log.end, self.now_ms, self.transaction
-            ):
+            )
+            if needs_marker:
                 partition.append(memoryview(marker), parse_header_at(marker))
 
 
@@ -362,5 +376,16 @@ class AbortOpenTransactions(PartitionsCommand[None], tag="AbortOpenTransactions"
 
     def apply(self, state: Partitions) -> None:
         for partition in state:
-            for number, producer in [each for each in partition.producers.known.items() if each[1].is_open]:
-                EndTransaction(number, producer.epoch, None, False, [partition.key], 0, producer.seen_ms).apply(state)
+            producers = partition.producers.known
+            open_producers = {producer_id: producer for producer_id, producer in producers.items() if producer.is_open}
+            for producer_id, producer in open_producers.items():
+                abort = EndTransaction(
+                    producer_id,
+                    producer.epoch,
+                    transaction=None,
+                    committed=False,
+                    partitions=[partition.key],
+                    coordinator_epoch=0,
+                    now_ms=producer.seen_ms,
+                )
+                abort.apply(state)

@@ -56,7 +56,9 @@ class ProducerState(msgspec.Struct, array_like=True):
     transaction: int = 0
     """The number of the producer's last transaction in this partition. Transaction numbers increase."""
     is_open: bool = False
+    """Whether the transaction with the number `transaction` is open."""
     seen_ms: int = 0
+    """The time of the producer's last activity, from which its expiry is measured."""
 
 
 class AbortedTransaction(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -119,7 +121,9 @@ class PartitionProducers(msgspec.Struct):
         if producer is not None:
             if epoch < producer.epoch:
                 return ErrorCode.INVALID_PRODUCER_EPOCH
-            if transaction < producer.transaction or (transaction == producer.transaction and not producer.is_open):
+            is_superseded = transaction < producer.transaction
+            has_ended = transaction == producer.transaction and not producer.is_open
+            if is_superseded or has_ended:
                 return ErrorCode.INVALID_TXN_STATE
         producer = self._touch_producer(producer_id, epoch, now_ms)
         producer.transaction = transaction
@@ -135,14 +139,13 @@ class PartitionProducers(msgspec.Struct):
         transaction has no records or has already ended.
         """
         producer = self.known.get(producer_id)
-        if (
-            producer is None
-            or not producer.is_open
-            or epoch < producer.epoch
-            or transaction not in (None, producer.transaction)
-        ):
+        if producer is None or not producer.is_open:
             return False
-        self._touch_producer(producer_id, epoch, now_ms).is_open = False
+        is_other_transaction = transaction not in (None, producer.transaction)
+        if epoch < producer.epoch or is_other_transaction:
+            return False
+        producer = self._touch_producer(producer_id, epoch, now_ms)
+        producer.is_open = False
         first_offset = self.transactions.pop(producer_id, None)
         if first_offset is not None and not committed:
             stable = self.last_stable_offset(offset + 1)
@@ -155,13 +158,14 @@ class PartitionProducers(msgspec.Struct):
 
     def aborted_transactions(self, first_offset: int, last_offset: int) -> list[AbortedTransaction]:
         """Returns the aborted transactions that overlap the inclusive offset range."""
-        found = []
-        for entry in islice(self.aborts, bisect_left(self.aborts, first_offset, key=_marker_offset), None):
+        overlapping = []
+        start = bisect_left(self.aborts, first_offset, key=_marker_offset)
+        for entry in islice(self.aborts, start, None):
             if entry.first_offset <= last_offset:
-                found.append(entry)
+                overlapping.append(entry)
             if entry.last_stable_offset > last_offset:
                 break
-        return found
+        return overlapping
 
     def on_log_start_advanced(self, start_offset: int) -> None:
         """Removes the aborted transactions that ended before the new log start offset."""
@@ -180,10 +184,11 @@ class PartitionProducers(msgspec.Struct):
 
     def _expire_idle_producers(self, now_ms: int) -> None:
         while True:
-            idlest = next((producer_id for producer_id, each in self.known.items() if not each.is_open), None)
-            if idlest is None or (
-                len(self.known) <= PRODUCERS_MAX and now_ms - self.known[idlest].seen_ms <= PRODUCER_IDLE_MS_MAX
-            ):
+            idlest = next((producer_id for producer_id, producer in self.known.items() if not producer.is_open), None)
+            if idlest is None:
+                return
+            idle_ms = now_ms - self.known[idlest].seen_ms
+            if len(self.known) <= PRODUCERS_MAX and idle_ms <= PRODUCER_IDLE_MS_MAX:
                 return
             del self.known[idlest]
 

@@ -58,11 +58,11 @@ class SegmentServer(SegmentsServicer):
         """
         self._disks = disks
         self._hold = hold
-        self._marker = marker
-        self._kept = kept
+        self._read_marker = marker
+        self._report_stored_logs = kept
 
     async def Kept(self, request: pb.KeptRequest, context: CallContext) -> pb.KeptAnswer:  # noqa: N802
-        return await self._kept(request)
+        return await self._report_stored_logs(request)
 
     async def HoldTransactions(  # noqa: N802
         self, request: pb.HoldTransactionsRequest, context: CallContext
@@ -74,7 +74,7 @@ class SegmentServer(SegmentsServicer):
         self, request: pb.ReadTransferMarkerRequest, context: CallContext
     ) -> pb.TransferMarker:
         try:
-            return pb.TransferMarker(value=await self._marker())
+            return pb.TransferMarker(value=await self._read_marker())
         except ReplicaError as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
             raise
@@ -88,6 +88,7 @@ class SegmentServer(SegmentsServicer):
         try:
             segment = msgspec.msgpack.decode(request.segment, type=Segment)
             position = request.position
+            # A length of 0 selects the rest of the segment, as a copy or a backup does.
             end = min(segment.size_bytes, position + (request.length or segment.size_bytes))
             while position < end:
                 if not request.length:
@@ -126,7 +127,7 @@ class SegmentFetcher:
         self.others = others
         self._group = group
         self._disk = disk
-        self._pace = pace
+        self._rate_limiter = pace
 
     async def copy(self, lacking: MissingSegment, source: int = 0) -> None:
         """Installs the first intact copy of a segment, trying the member `source` first.
@@ -135,7 +136,8 @@ class SegmentFetcher:
         OSErrors and LogCorrupted are retriable. SyncFailed is raised immediately.
         """
         failures: list[OSError | LogCorrupted] = []
-        for member in sorted(self.others(), key=lambda member: member != source):
+        source_first = sorted(self.others(), key=lambda member: member != source)
+        for member in source_first:
             try:
                 return await self._copy_from_member(member, lacking)
             except SyncFailed:
@@ -145,22 +147,24 @@ class SegmentFetcher:
                 failures.append(error)
         if not failures:
             raise FileNotFoundError("there are no other brokers")
+        if source:
+            raise failures[0]
         # A member that is unreachable now may still have the segment.
-        decisive = failures[:1] if source else failures
-        raise next((error for error in decisive if not isinstance(error, FileNotFoundError)), decisive[0])
+        retriable = [failure for failure in failures if not isinstance(failure, FileNotFoundError)]
+        raise retriable[0] if retriable else failures[0]
 
-    async def _copy_from_member(self, member: int, lacking: MissingSegment) -> None:
+    async def _copy_from_member(self, member: int, missing: MissingSegment) -> None:
         channel = self._channel(member)
         if channel is None:
             raise ConnectionError(f"there is no member {member:x}")
-        name, segment, position = lacking
+        name, segment, position = missing
         try:
-            await self._disk.store.install_segment(
-                name, segment, self._throttle_chunks(_receive_chunks(self._start_read_call(channel, lacking))), position
-            )
+            call = self._start_read_call(channel, missing)
+            chunks = self._throttle_chunks(_receive_chunks(call))
+            await self._disk.store.install_segment(name, segment, chunks, position)
         except grpc.aio.AioRpcError as error:
-            kind = FileNotFoundError if error.code() is grpc.StatusCode.NOT_FOUND else ConnectionError
-            raise kind(f"{name} at {segment.first_offset}: {error.details()}") from error
+            error_type = FileNotFoundError if error.code() is grpc.StatusCode.NOT_FOUND else ConnectionError
+            raise error_type(f"{name} at {segment.first_offset}: {error.details()}") from error
 
     async def read_range(self, log: str, segment: Segment, position: int, length: int) -> bytes:
         """Reads a range of a segment that only other brokers store. Raises OSError."""
@@ -171,9 +175,8 @@ class SegmentFetcher:
                 continue
             data = b""
             try:
-                async with aclosing(
-                    _receive_chunks(self._start_read_call(channel, MissingSegment(log, segment, position), length))
-                ) as chunks:
+                call = self._start_read_call(channel, MissingSegment(log, segment, position), length)
+                async with aclosing(_receive_chunks(call)) as chunks:
                     async for chunk in chunks:
                         data += chunk
                 return data
@@ -182,9 +185,9 @@ class SegmentFetcher:
         raise ConnectionError(reason)
 
     def _start_read_call(
-        self, channel: grpc.aio.Channel, lacking: MissingSegment, length: int = 0
+        self, channel: grpc.aio.Channel, missing: MissingSegment, length: int = 0
     ) -> "grpc.aio.UnaryStreamCall[pb.ReadSegmentRequest, pb.SegmentPiece]":
-        name, segment, position = lacking
+        name, segment, position = missing
         encoded = msgspec.msgpack.encode(segment)
         return SegmentsStub(channel).Read(
             pb.ReadSegmentRequest(group=self._group, log=name, segment=encoded, position=position, length=length)
@@ -192,7 +195,7 @@ class SegmentFetcher:
 
     async def _throttle_chunks(self, pieces: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         async for chunk in pieces:
-            await self._pace.throttle(len(chunk))
+            await self._rate_limiter.throttle(len(chunk))
             yield chunk
 
 

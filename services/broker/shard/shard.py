@@ -63,11 +63,13 @@ class Shard:
     def transfer_leadership(self) -> bool:
         """Transfers leadership to the next in-sync voter. Returns False if there is none or this is not the leader."""
         replica = self.replica
-        own = replica.member_id
-        able = replica.configuration.voters - replica.lagging_members - {replica.member_id}
-        if not self.leadership.is_self or not able:
+        own_id = replica.member_id
+        candidates = replica.configuration.voters - replica.lagging_members - {own_id}
+        if not self.leadership.is_self or not candidates:
             return False
-        replica.transfer_leadership(min(able, key=lambda member: (member < own, member)))
+        # The successor is the candidate with the next higher ID, or else the one with the lowest.
+        successor = min(candidates, key=lambda member: (member < own_id, member))
+        replica.transfer_leadership(successor)
         return True
 
     async def propose(self, command: Command[StateT, ResultT], *, timeout_s: float = PROPOSE_TIMEOUT_S) -> ResultT:
