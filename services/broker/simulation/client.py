@@ -4,6 +4,7 @@ It reads partitions like a read-committed consumer.
 """
 
 import asyncio
+from collections import deque
 
 from runtime import Net
 from services.broker.errors import ErrorCode
@@ -44,7 +45,7 @@ class SimClient(KafkaClient):
         """Sends a request to the partition's last known leader. Raises NoResponseError."""
         if partition not in self._leaders:
             (topic,) = await self.topic_metadata([self.topic])
-            self._leaders = {each.partition_index: each.leader_id for each in topic.partitions}
+            self._leaders = {entry.partition_index: entry.leader_id for entry in topic.partitions}
         return await self.call(request, self._leaders.get(partition, -1), within_s=within_s)
 
     async def call_coordinator(self, name: str, request: KafkaRequest[MessageT]) -> MessageT:
@@ -85,23 +86,26 @@ async def fetch(client: SimClient, partition: int, position: int) -> tuple[list[
         FetchRequest.Topic.Partition(partition=partition, fetch_offset=position, partition_max_bytes=4096)
     ]
     request = FetchRequest(max_wait_ms=500, min_bytes=1, isolation_level=READ_COMMITTED, topics=[topic])
-    answer = await client.call_leader(partition, request)
-    result = answer.responses[0].partitions[0]
+    response = await client.call_leader(partition, request)
+    result = response.responses[0].partitions[0]
     client.raise_for_error(result.error_code)
-    aborts = sorted((each.first_offset, each.producer_id) for each in result.aborted_transactions or ())
-    aborted: set[int] = set()
-    """Producers whose transaction at the current position was aborted."""
+    aborts = deque(sorted((abort.first_offset, abort.producer_id) for abort in result.aborted_transactions or ()))
+    aborted: set[int] = set()  # The producers whose transaction at the current position was aborted.
     records: list[KafkaRecord] = []
     data = b"".join(result.records)
     for header, start in iter_batches(data):
         end = header.base_offset + header.last_offset_delta + 1
-        while aborts and aborts[0][0] < end:
-            aborted.add(aborts.pop(0)[1])
+        while aborts:
+            first_offset, producer_id = aborts[0]
+            if first_offset >= end:
+                break
+            aborts.popleft()
+            aborted.add(producer_id)
         if header.is_control:
             aborted.discard(header.producer_id)
         elif not header.is_transactional or header.producer_id not in aborted:
-            found = decode_batch(memoryview(data)[start : start + header.size])
-            records += [record for record in found if record.offset >= position]
+            fetched = decode_batch(memoryview(data)[start : start + header.size])
+            records += [record for record in fetched if record.offset >= position]
         position = max(position, end)
     return records, position
 
@@ -110,25 +114,25 @@ async def read_all(client: SimClient, partition: int) -> list[KafkaRecord]:
     """Reads a partition up to its current end, retrying on failures and while a transaction is open."""
     records: list[KafkaRecord] = []
     position = 0
-    end = -1
-    while position < end or end < 0:
+    end: int | None = None
+    while end is None or position < end:
         try:
-            if end < 0:
+            if end is None:
                 end = await _list_offset(client, partition, LATEST)
             # Retention may have deleted the oldest records.
             position = max(position, await _list_offset(client, partition, EARLIEST))
-            found, position = await fetch(client, partition, position)
-            records += [record for record in found if record.offset < end]
+            fetched, position = await fetch(client, partition, position)
+            records += [record for record in fetched if record.offset < end]
         except NoResponseError:
             await asyncio.sleep(RETRY_DELAY_S)
     return records
 
 
-async def _list_offset(client: SimClient, partition: int, which: int) -> int:
+async def _list_offset(client: SimClient, partition: int, timestamp: int) -> int:
     """Returns the log start offset or the log end offset. Raises NoResponseError."""
-    topic = ByTopic(client.topic, [ListOffsetsRequest.Partition(partition, timestamp=which)])
+    topic = ByTopic(client.topic, [ListOffsetsRequest.Partition(partition, timestamp=timestamp)])
     request = ListOffsetsRequest(replica_id=-1, topics=[topic])
-    answer = await client.call_leader(partition, request)
-    result = answer.topics[0].partitions[0]
+    response = await client.call_leader(partition, request)
+    result = response.topics[0].partitions[0]
     client.raise_for_error(result.error_code)
     return result.offset

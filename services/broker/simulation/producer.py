@@ -4,7 +4,6 @@ import asyncio
 from collections import defaultdict
 
 from runtime import Runtime
-from services.broker.errors import ErrorCode
 from services.broker.simulation.client import RETRY_DELAY_S, SimClient
 from services.broker.wire.client import NoResponseError
 from services.broker.wire.messages.groups import OffsetFetchRequest
@@ -45,10 +44,13 @@ class Producer:
         """Obtains a producer ID. With a transactional ID, this fences all earlier producers that used it."""
         request = InitProducerIdRequest(self._name, TRANSACTION_TIMEOUT_MS)
         client = self._client
-        answer = await (client.call(request) if self._name is None else client.call_coordinator(self._name, request))
-        client.raise_for_error(answer.error_code)
-        self._id = answer.producer_id
-        self._epoch = answer.producer_epoch
+        if self._name is None:
+            response = await client.call(request)
+        else:
+            response = await client.call_coordinator(self._name, request)
+        client.raise_for_error(response.error_code)
+        self._id = response.producer_id
+        self._epoch = response.producer_epoch
 
     async def send(self, partition: int, message: int, key: bytes | None = None) -> int:
         """Sends a message and returns its offset, retrying the same batch until a leader responds."""
@@ -75,11 +77,13 @@ class Producer:
 
     async def _send(self, partition: int, batch: bytes) -> int:
         data = ByTopic(self._client.topic, [ProduceRequest.Partition(partition, batch)])
-        request = ProduceRequest(self._name, -1, 4000, [data])
+        request = ProduceRequest(transactional_id=self._name, acks=-1, timeout_ms=4000, topic_data=[data])
         random = self._runtime.random.random
-        within_s = random() * SHORT_TIMEOUT_S_MAX if random() < SHORT_TIMEOUT_PROBABILITY else None
-        answer = await self._client.call_leader(partition, request, within_s=within_s)
-        result = answer.responses[0].partitions[0]
+        within_s = None
+        if random() < SHORT_TIMEOUT_PROBABILITY:
+            within_s = random() * SHORT_TIMEOUT_S_MAX
+        response = await self._client.call_leader(partition, request, within_s=within_s)
+        result = response.responses[0].partitions[0]
         self._client.raise_for_error(result.error_code)
         return result.base_offset
 
@@ -88,12 +92,16 @@ class Producer:
         pending.
         """
         name = self._transactional_id
-        asked = OffsetFetchRequest.Group(name, topics=[TopicPartitions(self._client.topic, [partition])])
-        request = OffsetFetchRequest(groups=[asked], require_stable=True)
-        (answer,) = (await self._client.call_coordinator(name, request)).groups
-        found = answer.topics[0].partitions[0] if answer.topics else None
-        self._client.raise_for_error(answer.error_code or (ErrorCode.NONE if found is None else found.error_code))
-        return 0 if found is None else max(found.committed_offset, 0)
+        topics = [TopicPartitions(self._client.topic, [partition])]
+        request = OffsetFetchRequest(groups=[OffsetFetchRequest.Group(name, topics=topics)], require_stable=True)
+        response = await self._client.call_coordinator(name, request)
+        (group,) = response.groups
+        self._client.raise_for_error(group.error_code)
+        if not group.topics:
+            return 0
+        result = group.topics[0].partitions[0]
+        self._client.raise_for_error(result.error_code)
+        return max(result.committed_offset, 0)
 
     async def begin_transaction(self, partitions: list[int]) -> None:
         """Begins a transaction, and adds `partitions` and the consumer group's offsets to it."""
@@ -104,22 +112,22 @@ class Producer:
         for result in added.results_by_topic_v3_and_below[0].partitions:
             self._client.raise_for_error(result.error_code)
         offsets = AddOffsetsToTxnRequest(name, self._id, self._epoch, name)
-        answer = await self._client.call_coordinator(name, offsets)
-        self._client.raise_for_error(answer.error_code)
+        response = await self._client.call_coordinator(name, offsets)
+        self._client.raise_for_error(response.error_code)
 
     async def commit_offset(self, partition: int, offset: int) -> None:
         """Commits an offset within the transaction. It takes effect when the transaction commits."""
         name = self._transactional_id
         topic = ByTopic(self._client.topic, [TxnOffsetCommitRequest.Partition(partition, offset)])
         request = TxnOffsetCommitRequest(name, name, self._id, self._epoch, topics=[topic])
-        answer = await self._client.call_coordinator(name, request)
-        self._client.raise_for_error(answer.topics[0].partitions[0].error_code)
+        response = await self._client.call_coordinator(name, request)
+        self._client.raise_for_error(response.topics[0].partitions[0].error_code)
 
     async def end_transaction(self, *, committed: bool) -> None:
         name = self._transactional_id
         request = EndTxnRequest(name, self._id, self._epoch, committed)
-        answer = await self._client.call_coordinator(name, request)
-        self._client.raise_for_error(answer.error_code)
+        response = await self._client.call_coordinator(name, request)
+        self._client.raise_for_error(response.error_code)
 
     @property
     def _transactional_id(self) -> str:

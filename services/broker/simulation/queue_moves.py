@@ -78,16 +78,19 @@ class MoveWorkload:
             for name in (SOURCE, DEAD):
                 while True:
                     state = await queues.queue(name).state()
-                    if not state.ready + state.leased + state.behind + state.dead:
+                    remaining = state.ready + state.leased + state.behind + state.dead
+                    if not remaining:
                         break
                     await asyncio.sleep(1)
             self.finished = True
             async with queues.queue(DESTINATION).receive(batch=1000, wait_s=1) as messages:
                 arrived = [int(message.body) async for message in messages]
         accepted = set(self._accepted)
-        if lost := accepted.difference(arrived):
+        lost = accepted.difference(arrived)
+        accepted_arrivals = [number for number in arrived if number in accepted]
+        if lost:
             self.violation = f"messages {sorted(lost)} were lost between queues"
-        elif [number for number in arrived if number in accepted] != self._accepted:
+        elif accepted_arrivals != self._accepted:
             self.violation = f"moved messages were duplicated or reordered: {arrived}"
 
 
@@ -107,7 +110,8 @@ async def scenario(world: World, histories: HistoryCollection) -> None:
     cluster.heal()
     batches.stopping = moves.stopping = True
     async with liveness_deadline(world, CONVERGED_S_MAX, "the queues are not empty"):
-        await asyncio.gather(*clients[:2])
+        senders = clients[:2]
+        await asyncio.gather(*senders)
         await world.host("auditor-1").boot(batches.drain_and_verify)
         await world.host("auditor-2").boot(moves.drain_and_verify)
         await asyncio.gather(*clients)

@@ -21,6 +21,8 @@ CONSUMERS = ("consumer-1", "consumer-2", "consumer-3")
 NAME = "jobs"
 GROUPS = ("", "", "a", "b")
 LEASE_S = 4.0
+BATCH_MESSAGES = 3
+RELEASE_PROBABILITY = 0.1
 STEADY_S = 3.0
 FAULTS_S = 25.0
 CONVERGED_S_MAX = 200.0
@@ -51,11 +53,12 @@ class QueueWorkload:
                 group = GROUPS[runtime.random.integer(0, len(GROUPS))]
                 with contextlib.suppress(QueueError):
                     await queue.create(deliveries_max=1000, group_batches=self._group_batches)
-                    for number in await queue.send(
-                        *[b"work"] * (2 if self._group_batches else 1), group=group, once=True
-                    ):
+                    bodies = [b"work", b"work"] if self._group_batches else [b"work"]
+                    numbers = await queue.send(*bodies, group=group, once=True)
+                    for number in numbers:
                         self._sent_message_groups[number] = group
-                await asyncio.sleep(runtime.random.random() * (0.6 if self._group_batches else 0.2))
+                pause_s_max = 0.6 if self._group_batches else 0.2
+                await asyncio.sleep(runtime.random.random() * pause_s_max)
 
     async def consume(self, runtime: Runtime) -> None:
         """Processes messages until `finished`, releasing some at random."""
@@ -66,22 +69,29 @@ class QueueWorkload:
                         await self._process_messages(queues.queue(NAME), runtime)
 
     async def _process_messages(self, queue: QueueClient, runtime: Runtime) -> None:
-        finished: list[Message] = []
-        async with queue.receive(batch=3, lease_s=LEASE_S) as messages:
+        processed: list[Message] = []
+        async with queue.receive(batch=BATCH_MESSAGES, lease_s=LEASE_S) as messages:
             async for message in messages:
-                self._acked_lease_tokens |= {each.id: each.token for each in finished if each.is_acknowledged}
-                if message.token > self._acked_lease_tokens.get(message.id, message.token):
-                    self.violation = f"message {message.id} was redelivered after it was acknowledged"
-                batch = [
-                    each.id for each in finished[-3:] if (each.token, each.group) == (message.token, message.group)
-                ]
-                if message.group and batch and batch[-1] > message.id:
-                    self.violation = f"message {message.id} followed {batch[-1]} in a batch of group {message.group}"
+                self._check_delivery(message, processed)
                 self._seen.add(message.id)
-                finished.append(message)
+                processed.append(message)
                 await asyncio.sleep(runtime.random.random() * 0.3)
-                if runtime.random.random() < 0.1:
+                if runtime.random.random() < RELEASE_PROBABILITY:
                     await message.release(delay_s=1)
+
+    def _check_delivery(self, message: Message, processed: list[Message]) -> None:
+        """Records the acknowledgments of a consumer's `processed` messages, and checks its next message."""
+        for earlier in processed:
+            if earlier.is_acknowledged:
+                self._acked_lease_tokens[earlier.id] = earlier.token
+        acked_token = self._acked_lease_tokens.get(message.id)
+        if acked_token is not None and message.token > acked_token:
+            self.violation = f"message {message.id} was redelivered after it was acknowledged"
+        # The messages of one batch share a lease token.
+        recent = processed[-BATCH_MESSAGES:]
+        batch = [earlier.id for earlier in recent if earlier.token == message.token and earlier.group == message.group]
+        if message.group and batch and batch[-1] > message.id:
+            self.violation = f"message {message.id} followed {batch[-1]} in a batch of group {message.group}"
 
     async def drain_and_verify(self, runtime: Runtime) -> None:
         """Waits until the queue is empty, then checks for lost and reordered messages."""
@@ -89,7 +99,8 @@ class QueueWorkload:
             while True:
                 try:
                     queue = await queues.stub.Describe(QueueRequest(queue=NAME), wait_for_ready=True)
-                    if not queue.ready + queue.leased + queue.delayed + queue.behind:
+                    remaining = queue.ready + queue.leased + queue.delayed + queue.behind
+                    if not remaining:
                         break
                 except grpc.aio.AioRpcError as error:
                     if error.code() is not grpc.StatusCode.UNAVAILABLE:  # A quorum may not have formed again yet.

@@ -44,8 +44,8 @@ async def reassign_partitions(cluster: SimCluster, traffic: TopicWorkload) -> No
             partition = AlterPartitionReassignmentsRequest.Partition(number, replicas[number])
             request = AlterPartitionReassignmentsRequest(topics=[ByTopic(traffic.topic, [partition])])
             try:
-                answer = await client.call(request)
-                client.raise_for_error(answer.responses[0].partitions[0].error_code)
+                response = await client.call(request)
+                client.raise_for_error(response.responses[0].partitions[0].error_code)
             except NoResponseError:
                 await asyncio.sleep(RETRY_DELAY_S)
             await asyncio.sleep(random.uniform(0, PAUSE_S_MAX))
@@ -98,5 +98,6 @@ async def replace_brokers(cluster: SimCluster, traffic: TopicWorkload) -> None:
 
 
 async def _inject_random_fault(cluster: SimCluster) -> None:
-    async with cluster.world.random.choice((Kill, Pause, Isolate))().on(cluster):
+    fault_type = cluster.world.random.choice((Kill, Pause, Isolate))
+    async with fault_type().on(cluster):
         await asyncio.sleep(cluster.world.random.uniform(0, FAULT_DURATION_S_MAX))

@@ -25,42 +25,42 @@ from services.broker.shard.segment_reconciler import SegmentReconciler
 from services.broker.wire.batch import BatchHeader
 from services.broker.wire.records import KafkaRecord
 
-_check = PartitionProducers.check
-_appended = PartitionProducers.record_append
+_original_check = PartitionProducers.check
+_original_record_append = PartitionProducers.record_append
 
 
 def _check_batch_without_dedup(producers: PartitionProducers, header: BatchHeader) -> ErrorCode | DuplicateBatch:
     """Checks a producer's batch with deduplication disabled, so that a retried batch is written again."""
-    checked = _check(producers, header)
+    checked = _original_check(producers, header)
     return ErrorCode.NONE if isinstance(checked, DuplicateBatch) else checked
 
 
 def _with_latest_epoch(producers: PartitionProducers, header: BatchHeader) -> BatchHeader:
     """Returns a batch header in which a stale epoch and its sequence number are replaced by current ones."""
-    known = producers.known.get(header.producer_id)
-    if known is None or header.producer_epoch >= known.epoch:
+    producer = producers.known.get(header.producer_id)
+    if producer is None or header.producer_epoch >= producer.epoch:
         return header
-    return header._replace(producer_epoch=known.epoch, base_sequence=known.next_sequence or 0)
+    return header._replace(producer_epoch=producer.epoch, base_sequence=producer.next_sequence or 0)
 
 
 async def _report_all_logs_stored(reconciler: SegmentReconciler, request: KeptRequest) -> KeptAnswer:
     return KeptAnswer(ends=dict.fromkeys(request.logs, 1 << 62))
 
 
-_send = Queue._send_one
-_do = QueueService.propose
+_original_send_one = Queue._send_one
+_original_propose = QueueService.propose
 _pending_acks: set[asyncio.Task[list[bool]]] = set()
 
 
 def _send_ignoring_message_group(queue: Queue, number: int, options: SendOptions, now_ms: int) -> int:
     """Injects a bug: ignores message groups, so that messages are delivered without waiting for earlier ones."""
-    return _send(queue, number, msgspec.structs.replace(options, group=None), now_ms)
+    return _original_send_one(queue, number, msgspec.structs.replace(options, group=None), now_ms)
 
 
 async def _ack_before_replication(service: QueueService, command: QueueCommand[list[bool]]) -> list[bool]:
     if not isinstance(command, AcknowledgeMessages):
-        return await _do(service, command)
-    task = asyncio.ensure_future(_do(service, command))
+        return await _original_propose(service, command)
+    task = asyncio.ensure_future(_original_propose(service, command))
     _pending_acks.add(task)
     task.add_done_callback(_pending_acks.discard)
     return [True] * len(command.receipts)
@@ -81,9 +81,9 @@ SAFEGUARDS: Mapping[str, Patch] = {
     "sequence_check": lambda: unittest.mock.patch.object(PartitionProducers, "check", _check_batch_without_dedup),
     "epoch_fence": lambda: unittest.mock.patch.multiple(
         PartitionProducers,
-        check=lambda producers, header: _check(producers, _with_latest_epoch(producers, header)),
-        record_append=lambda producers, header, *where: _appended(
-            producers, _with_latest_epoch(producers, header), *where
+        check=lambda producers, header: _original_check(producers, _with_latest_epoch(producers, header)),
+        record_append=lambda producers, header, *args: _original_record_append(
+            producers, _with_latest_epoch(producers, header), *args
         ),
     ),
     "last_stable_offset": lambda: unittest.mock.patch.object(

@@ -58,9 +58,8 @@ async def inject_disk_faults(cluster: SimCluster, traffic: TopicWorkload) -> Non
     for _ in range(DISK_FAULT_COUNT):
         await asyncio.sleep(random.uniform(1, 6))
         victim.kill()
-        paths = [
-            path for path in victim.disk.paths() if path.endswith((".data", "/checkpoint")) if victim.disk.content(path)
-        ]
+        data_files = [path for path in victim.disk.paths() if path.endswith((".data", "/checkpoint"))]
+        paths = [path for path in data_files if victim.disk.content(path)]
         if not paths or random.random() < 0.2:
             victim.wipe()
         else:

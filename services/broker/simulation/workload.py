@@ -21,6 +21,9 @@ TARGETS = (0, 1)
 """The partition that transactions read from, and the partitions that they write to."""
 PAUSE_S_MAX = 4.0
 """Maximum seconds for which a worker pauses: long enough for another worker to fence it."""
+PAUSE_PROBABILITY = 0.1
+CRASH_PROBABILITY = 0.2
+COMMIT_PROBABILITY = 0.8
 
 
 class BrokerWorkload(TopicWorkload):
@@ -85,8 +88,9 @@ class BrokerWorkload(TopicWorkload):
         if not records:
             return
         messages = {target: next(self._messages) for target in TARGETS}
-        invocation = self._recorder.invoke(who, "txn", value=[["send", *each] for each in messages.items()])
-        is_asked = False
+        sends: list[Json] = [["send", target, message] for target, message in messages.items()]
+        invocation = self._recorder.invoke(who, "txn", value=sends)
+        may_have_committed = False
         offsets: list[Json] = []
         try:
             await producer.begin_transaction(list(TARGETS))
@@ -96,18 +100,20 @@ class BrokerWorkload(TopicWorkload):
                 offsets.append(["send", target, [offset, message]])
             await producer.commit_offset(SOURCE, end)
             await _maybe_pause(runtime)
-            if runtime.random.random() < 0.2:
+            if runtime.random.random() < CRASH_PROBABILITY:
                 raise NoResponseError("the client dies")
-            is_committed = runtime.random.random() < 0.8
+            is_committed = runtime.random.random() < COMMIT_PROBABILITY
             try:
-                is_asked = is_committed
+                may_have_committed = is_committed
                 await producer.end_transaction(committed=is_committed)
             except BrokerResponseError:
-                is_asked = False
+                may_have_committed = False
                 raise
         except (BrokerResponseError, NoResponseError) as error:
-            record = self._recorder.info if is_asked else self._recorder.fail
-            record(invocation, error=str(error))
+            if may_have_committed:
+                self._recorder.info(invocation, error=str(error))
+            else:
+                self._recorder.fail(invocation, error=str(error))
             raise
         if is_committed:
             self._recorder.ok(invocation, offsets)
@@ -122,11 +128,11 @@ class BrokerWorkload(TopicWorkload):
             while not self.stopping:
                 invocation = self._recorder.invoke(who, "poll", partition)
                 try:
-                    found, position = await fetch(client, partition, position)
+                    records, position = await fetch(client, partition, position)
                 except NoResponseError as error:
                     self._recorder.fail(invocation, error=str(error))
                 else:
-                    self._recorder.ok(invocation, _as_json(found))
+                    self._recorder.ok(invocation, _as_json(records))
                 await asyncio.sleep(runtime.random.random() * 0.2)
 
     async def read_and_verify_all(self, runtime: Runtime) -> None:
@@ -136,14 +142,14 @@ class BrokerWorkload(TopicWorkload):
                 await client.call(ElectLeadersRequest())
             for partition in range(PARTITIONS):
                 invocation = self._recorder.invoke("drain", "drain", partition)
-                found = await read_all(client, partition)
-                self._recorder.ok(invocation, _as_json(found))
+                records = await read_all(client, partition)
+                self._recorder.ok(invocation, _as_json(records))
                 if partition in TARGETS:
-                    _check_exactly_once(found)
+                    _check_exactly_once(records)
 
 
 async def _maybe_pause(runtime: Runtime) -> None:
-    if runtime.random.random() < 0.1:
+    if runtime.random.random() < PAUSE_PROBABILITY:
         await asyncio.sleep(runtime.random.random() * PAUSE_S_MAX)
 
 
