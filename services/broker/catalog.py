@@ -144,14 +144,14 @@ class AddPartitions(CatalogCommand[ErrorCode], tag="AddPartitions"):
             return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         if self.total <= len(topic.shards):
             return ErrorCode.INVALID_PARTITIONS
-        more = self.total - len(topic.shards)
-        if state.index.partitions + more > PARTITIONS_MAX:
+        added_count = self.total - len(topic.shards)
+        if state.index.partitions + added_count > PARTITIONS_MAX:
             return ErrorCode.POLICY_VIOLATION
-        state.index.partitions += more
+        state.index.partitions += added_count
         if self.assignments:
             unassigned: list[list[int]] = [[]] * (len(topic.shards) - len(topic.assignments))
             topic.assignments = [*topic.assignments, *unassigned, *self.assignments]
-        for _ in range(more):
+        for _ in range(added_count):
             topic.shards.append(state.partitions_made % self.shards)
             state.partitions_made += 1
         return ErrorCode.NONE
@@ -184,9 +184,11 @@ class AssignReplicas(CatalogCommand[ErrorCode], tag="AssignReplicas"):
         topic = state.topic_by_id(self.id)
         if topic is None or any(not 0 <= number < len(topic.shards) for number in self.replicas):
             return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-        topic.assignments = topic.assignments + [[] for _ in range(len(topic.shards) - len(topic.assignments))]
+        unassigned_count = len(topic.shards) - len(topic.assignments)
+        topic.assignments = topic.assignments + [[] for _ in range(unassigned_count)]
         for number, brokers in self.replicas.items():
-            topic.earlier[number], topic.assignments[number] = topic.assignments[number], list(brokers)
+            topic.earlier[number] = topic.assignments[number]
+            topic.assignments[number] = list(brokers)
         return ErrorCode.NONE
 
 
@@ -229,14 +231,15 @@ class AssignBrokerId(CatalogCommand[int], tag="NumberBroker"):
     """Number of members that the cluster has ever had, including this one."""
 
     def apply(self, state: Catalog) -> int:
-        taken = [self.members - 1, *state.brokers, *state.joined.values()]
-        return state.joined.setdefault(self.member, max(taken) + 1)
+        used_ids = [self.members - 1, *state.brokers, *state.joined.values()]
+        return state.joined.setdefault(self.member, max(used_ids) + 1)
 
 
 class DecommissionBroker(CatalogCommand[None], tag="DismissBroker"):
     """Marks a broker as leaving, so that the other brokers take over its replicas."""
 
     number: int
+    """The broker ID."""
 
     def apply(self, state: Catalog) -> None:
         if self.number not in state.leaving:

@@ -102,7 +102,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
     permissions = PERMISSIONS
     fixed_settings = SPEC.fixed_settings
     _node: BrokerNode | None = None
-    _records: SegmentReconciler
+    _reconciler: SegmentReconciler
     _stalls: StallDetector | None = None
 
     def __init__(self, process: Process, config: BrokerConfig) -> None:
@@ -121,7 +121,8 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         runtime = self.process.runtime
         catalog = Catalog()
         shards = []
-        queues = Queues((await self._open_shard_storage(CATALOG_GROUP)).disk.partitions)
+        catalog_storage = await self._open_shard_storage(CATALOG_GROUP)
+        queues = Queues(catalog_storage.disk.partitions)
         sections: dict[ShardSectionId, ShardSection] = {
             ShardSectionId.QUEUES: queues,
             ShardSectionId.CATALOG: StructStateSection(catalog),
@@ -129,26 +130,28 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         catalog_shard = Shard(-1, await self._open_replica(CATALOG_GROUP, sections))
         for number in range(self.config.broker.shards):
             group = CATALOG_GROUP + 1 + number
-            _, disk, copies = await self._open_shard_storage(group)
+            _, disk, fetcher = await self._open_shard_storage(group)
             state = ShardState(disk.partitions)
-            shards.append(DataShard(number, await self._open_replica(group, state.sections()), state))
-            repair = SegmentRepairer(shards[-1], disk, copies, may_rebuild=self.host.may_rebuild)
+            replica = await self._open_replica(group, state.sections())
+            shard = DataShard(number, replica, state)
+            shards.append(shard)
+            repair = SegmentRepairer(shard, disk, fetcher, may_rebuild=self.host.may_rebuild)
             self._tasks[f"compactor-{number}"] = Compactor(runtime, disk.store, disk.partitions).run
             self._tasks[f"repair-{number}"] = repair.run
-        self._node = node = BrokerNode(
-            self.identity.member.id,
-            catalog,
-            catalog_shard,
-            shards,
-            BrokerIdMap(
-                self.identity, self.config.broker.cluster_token, catalog, has_joined=bool(self.config.added_member_id)
-            ),
-            self.retention_clock.skew_corrected,
-            runtime.random,
-            self.retention_clock,
-            self._is_failed_or_left,
-            lambda: self.full_disks.reject_reason,
+        has_joined = bool(self.config.added_member_id)
+        node = BrokerNode(
+            member=self.identity.member.id,
+            catalog=catalog,
+            catalog_shard=catalog_shard,
+            shards=shards,
+            numbers=BrokerIdMap(self.identity, self.config.broker.cluster_token, catalog, has_joined=has_joined),
+            clock=self.retention_clock.skew_corrected,
+            random=runtime.random,
+            agreed_clock=self.retention_clock,
+            seems_gone=self._is_failed_or_left,
+            disk_full_reason=lambda: self.full_disks.reject_reason,
         )
+        self._node = node
         offset_recovery = OffsetRecovery(node)
         for shard in shards:
             shard.before_serving = offset_recovery.complete
@@ -162,11 +165,12 @@ class BrokerService(ReplicatedService[BrokerConfig]):
 
     def _add_apis(self, node: BrokerNode) -> None:
         transactions = TransactionCoordinator(node)
-        local_shards = [each for group, each in self._local_shards.items() if group != CATALOG_GROUP]
-        records = self._records = SegmentReconciler(node, local_shards, self.channel)
-        disks = {group: each.disk for group, each in self._local_shards.items()}
+        local_shards = [storage for group, storage in self._local_shards.items() if group != CATALOG_GROUP]
+        reconciler = SegmentReconciler(node, local_shards, self.channel)
+        self._reconciler = reconciler
+        disks = {group: storage.disk for group, storage in self._local_shards.items()}
         segments = SegmentServer(
-            disks, transactions.hold_for_backup, TransferMarker(node).read, records.report_stored_logs
+            disks, transactions.hold_for_backup, TransferMarker(node).read, reconciler.report_stored_logs
         )
         add_SegmentsServicer_to_server(segments, self.internal_port.server)
         FEATURES.register_rpc(self.internal_port.server)
@@ -183,14 +187,22 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         if self.config.broker.auto_leader_rebalance:
             balancer = LeadershipBalancer(node.leader_preferences, node.clock, self.full_disks.members)
             self._jobs["leader balancing"] = balancer.run
-        cleaner = Cleaner(node, records.query_incomplete_logs, is_delayed=self.process.dev.delayed_retention)
+        cleaner = Cleaner(node, reconciler.query_incomplete_logs, is_delayed=self.process.dev.delayed_retention)
         self._jobs |= {"log cleaner": cleaner.run, "stall detection": stalls.run}
         self._tasks |= {
             "groups": groups.run,
-            "holdings": records.run,
+            "holdings": reconciler.run,
             "queues": queue_service.run,
             "transactions": transactions.run,
         }
+        self._add_kafka_ports(node, groups, transactions)
+        self._add_grpc_port(node, groups, queue_service)
+        if self.config.broker.sqs_listen:
+            add_sqs_port(self.process, self.config, node, queue_service)
+
+    def _add_kafka_ports(
+        self, node: BrokerNode, groups: GroupCoordinator, transactions: TransactionCoordinator
+    ) -> None:
         produce = ProduceApi(node)
         apis = (
             AclApi(),
@@ -201,7 +213,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
             MetadataApi(node, self.config.broker, self.config.broker.cluster_token),
             OffsetsApi(node),
             produce,
-            ReplicasApi(node, self.config.data_dir, records.query_incomplete_logs),
+            ReplicasApi(node, self.config.data_dir, self._reconciler.query_incomplete_logs),
             TopicsApi(node, self.config.broker),
             TransactionsApi(node, transactions),
         )
@@ -230,19 +242,19 @@ class BrokerService(ReplicatedService[BrokerConfig]):
                     with_faults=faults.wrap,
                 )
                 self.process.ports.append(port)
+
+    def _add_grpc_port(self, node: BrokerNode, groups: GroupCoordinator, queue_service: QueueService) -> None:
         self.process.pipeline.protocol("grpc").fault_support = BrokerFaultSupport()
         server = self.process.grpc_port(self.config.broker.grpc_listen, [broker_pb2.DESCRIPTOR]).server
         add_QueuesServicer_to_server(QueueServicer(queue_service, node), server)
         topics = TopicServicer(node, default_partitions=self.config.broker.default_partitions)
         add_TopicsServicer_to_server(topics, server)
         add_GroupsServicer_to_server(GroupServicer(node, groups), server)
-        if self.config.broker.sqs_listen:
-            add_sqs_port(self.process, self.config, node, queue_service)
 
     async def _open_shard_storage(self, group: int) -> LocalShardStorage:
 
         async def read_from_peer(log: str, segment: Segment, position: int, length: int) -> bytes:
-            return await copies.read_range(log, segment, position, length)
+            return await fetcher.read_range(log, segment, position, length)
 
         async def open_disk(keep: bool) -> ShardDisk:
             disk = self.process.runtime.disk
@@ -258,13 +270,13 @@ class BrokerService(ReplicatedService[BrokerConfig]):
             damages=(DamagedCheckpoint,),
         )
         self.durable_states.append(disk)
-        copies = SegmentFetcher(self.channel, peer_ids, group, disk, self._copy_limiter)
-        local_shard = self._local_shards[group] = LocalShardStorage(group, disk, copies)
+        fetcher = SegmentFetcher(self.channel, peer_ids, group, disk, self._copy_limiter)
+        local_shard = self._local_shards[group] = LocalShardStorage(group, disk, fetcher)
         return local_shard
 
     async def _open_replica(self, group: int, sections: Mapping[ShardSectionId, ShardSection]) -> Replicated[object]:
-        _, disk, copies = self._local_shards[group]
-        machine = PersistentShardMachine(disk, sections, self.identity.member.id, copies.copy)
+        _, disk, fetcher = self._local_shards[group]
+        machine = PersistentShardMachine(disk, sections, self.identity.member.id, fetcher.copy)
         replica = await self.host.open_replica(group, machine, disk)
         # Only a shard's leader serves fetches.
         disk.store.expect_reads_while(lambda: replica.leadership.is_self)
@@ -303,15 +315,15 @@ class BrokerService(ReplicatedService[BrokerConfig]):
 
         Raises ReplicaError unless this member has caught up and is a voter.
         """
-        own = self.identity.member.id
+        member_id = self.identity.member.id
         replicas = self.host.replicas
         for replica in replicas.values():
             # The barrier completes once all committed entries are applied here and the segments are copied.
             await replica.read_barrier(timeout_s=BARRIER_S)
-            if own not in replica.configuration.voters:
+            if member_id not in replica.configuration.voters:
                 raise ReadTimeout("this broker is not a voter yet")
         members = replicas[CATALOG_GROUP].members
-        await node.catalog_shard.propose(AssignBrokerId(own, len(members.present) + len(members.removed)))
+        await node.catalog_shard.propose(AssignBrokerId(member_id, len(members.present) + len(members.removed)))
 
     async def still_needed(self, member: Member) -> str:
         """Returns why `member` cannot be removed yet, or "" once the remaining brokers have all their records.
@@ -321,22 +333,27 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         node = self._node
         assert node is not None, "the replicas must be open before a removal is checked"
         await node.catalog_shard.read_barrier()
-        numbers = node.numbers()
-        left = [each for each in self.identity.members if each.id != member.id]
+        broker_ids = node.numbers()
+        remaining = [other for other in self.identity.members if other.id != member.id]
         for topic in node.catalog.topics.values():
-            if reason := min_isr_error(len(left), topic.configs):
+            if reason := min_isr_error(len(remaining), topic.configs):
                 raise CommandRefused(
                     "TooFewLeft", f"topic {topic.name} needs more brokers than would be left: {reason}"
                 )
-        if member.id in numbers and len(left) >= REPLICAS_MIN and numbers[member.id] not in node.catalog.leaving:
-            await node.catalog_shard.propose(DecommissionBroker(numbers[member.id]))
-        whole = {number for number, logs in (await self._records.query_incomplete_logs()).items() if not logs}
-        behind = [each.name for each in left if numbers.get(each.id) not in whole]
+        if member.id in broker_ids and len(remaining) >= REPLICAS_MIN:
+            broker_id = broker_ids[member.id]
+            if broker_id not in node.catalog.leaving:
+                await node.catalog_shard.propose(DecommissionBroker(broker_id))
+        incomplete_logs = await self._reconciler.query_incomplete_logs()
+        complete_brokers = {broker for broker, logs in incomplete_logs.items() if not logs}
+        behind = [other.name for other in remaining if broker_ids.get(other.id) not in complete_brokers]
         return f"{', '.join(behind)} must have all records first" if behind else ""
 
     def checks(self) -> list[Check]:
         node = self._node
-        return [] if node is None else [*super().checks(), self._registration_check(node.id in node.catalog.brokers)]
+        if node is None:
+            return []
+        return [*super().checks(), self._registration_check(node.id in node.catalog.brokers)]
 
     @staticmethod
     def _registration_check(is_listed: bool) -> Check:

@@ -88,9 +88,10 @@ class GroupMetrics(Collector):
             generation.add_metric([name], group.generation)
             stalled.add_metric([name], len(self._stalls.stalled.get(name, ())))
             for topic, offsets in record.offsets.items():
-                read = offsets.partitions.items()
-                behind = sum(max(0, self._node.log_end_offset(topic, each) - at.offset) for each, at in read)
-                lag.add_metric([name, topic], behind)
+                topic_lag = 0
+                for partition, committed in offsets.partitions.items():
+                    topic_lag += max(0, self._node.log_end_offset(topic, partition) - committed.offset)
+                lag.add_metric([name, topic], topic_lag)
         yield from (members, generation, lag, stalled)
 
 

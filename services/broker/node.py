@@ -58,8 +58,8 @@ class BrokerNode:
     @property
     def brokers(self) -> list[BrokerRecord]:
         """The records of the brokers that are current members and have registered in the catalog."""
-        known = self.catalog.brokers
-        return [known[number] for number in sorted(self.numbers().values()) if number in known]
+        registered = self.catalog.brokers
+        return [registered[broker_id] for broker_id in sorted(self.numbers().values()) if broker_id in registered]
 
     def shard_for_key(self, name: str) -> DataShard:
         """Returns the shard of a group or transactional ID. Its leader is the coordinator."""
@@ -81,14 +81,16 @@ class BrokerNode:
 
     def log_end_offset(self, topic: str, number: int) -> int:
         """Returns the local log end offset of a partition, or 0 if it does not exist."""
-        found = self.catalog.topics.get(topic)
-        if found is None or not 0 <= number < len(found.shards):
+        catalog_topic = self.catalog.topics.get(topic)
+        if catalog_topic is None or not 0 <= number < len(catalog_topic.shards):
             return 0
-        partition = self.shards[found.shards[number]].partitions.get(found.id, number)
+        partition = self.shards[catalog_topic.shards[number]].partitions.get(catalog_topic.id, number)
         return partition.log.end if partition is not None else 0
 
     def shard_leader(self, shard: Shard) -> BrokerRecord | None:
-        return self.catalog.brokers.get(self.numbers().get(shard.leadership.leader, -1))
+        """Returns the record of a shard's leader, or None if there is no leader or it has not registered."""
+        broker_id = self.numbers().get(shard.leadership.leader, -1)
+        return self.catalog.brokers.get(broker_id)
 
     def shard_replica_ids(self, shard: Shard) -> list[int]:
         """Returns the broker IDs of a shard's replicas, with the preferred leader first."""
@@ -106,20 +108,25 @@ class BrokerNode:
         return next((member for member, broker in self.numbers().items() if broker == preferred), 0)
 
     def leader_preferences(self) -> list[PreferredLeader[object]]:
-        groups = self._all_shards if self.numbers() else ()
-        return [PreferredLeader(each.number, each.replica, self.preferred_leader_member(each)) for each in groups]
+        if not self.numbers():
+            return []
+        return [
+            PreferredLeader(shard.number, shard.replica, self.preferred_leader_member(shard))
+            for shard in self._all_shards
+        ]
 
     def in_sync_replicas(self, shard: Shard) -> list[int]:
-        numbers = self.numbers()
-        lagging = {numbers.get(member) for member in shard.replica.lagging_members}
+        broker_ids = self.numbers()
+        lagging = {broker_ids.get(member) for member in shard.replica.lagging_members}
         return [broker for broker in self.shard_replica_ids(shard) if broker not in lagging]
 
     def offline_brokers(self) -> set[int]:
         """Returns the IDs of the brokers that appear to be down. A leader of any shard counts as reachable."""
-        numbers = self.numbers()
-        leaders = (numbers.get(shard.leadership.leader) for shard in self._all_shards)
-        lost = {each.id for each in self.brokers if each.id != numbers.get(self.member) and self.seems_gone(each.name)}
-        return lost.difference(leaders)
+        broker_ids = self.numbers()
+        own_id = broker_ids.get(self.member)
+        leaders = (broker_ids.get(shard.leadership.leader) for shard in self._all_shards)
+        unreachable = {broker.id for broker in self.brokers if broker.id != own_id and self.seems_gone(broker.name)}
+        return unreachable.difference(leaders)
 
     async def refresh_catalog(self) -> None:
         """Waits until this broker has applied all acknowledged catalog changes.
@@ -143,15 +150,17 @@ class BrokerNode:
 
     async def propose_catalog_change(self, command: Command[Catalog, ErrorCode]) -> ErrorAndMessage:
         """Proposes a catalog command and returns its outcome, which is REQUEST_TIMED_OUT if the result is unknown."""
-        if isinstance(command, CreateTopic | AddPartitions) and (reason := self.disk_full_reason()):
-            return ErrorCode.KAFKA_STORAGE_ERROR, reason
+        if isinstance(command, CreateTopic | AddPartitions):
+            reason = self.disk_full_reason()
+            if reason:
+                return ErrorCode.KAFKA_STORAGE_ERROR, reason
         try:
             code = await self.catalog_shard.propose(command)
         except ReplicaError as error:
             _log.warning("a catalog change failed", extra={"reason": str(error)})
             # NOT_CONTROLLER sends clients to the leader, which they may reach even if this broker cannot.
-            is_elsewhere = error.definite and self.catalog_shard.leadership.leader not in (0, self.member)
-            code = ErrorCode.NOT_CONTROLLER if is_elsewhere else ErrorCode.REQUEST_TIMED_OUT
+            has_other_leader = self.catalog_shard.leadership.leader not in (0, self.member)
+            code = ErrorCode.NOT_CONTROLLER if error.definite and has_other_leader else ErrorCode.REQUEST_TIMED_OUT
         return code, ERROR_MESSAGES.get(code)
 
     def now_ms(self) -> int:

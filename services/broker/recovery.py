@@ -6,9 +6,10 @@ of its partition, whose next records it would skip, so the offsets are clamped b
 """
 
 import asyncio
+from typing import Any
 
 from cluster.replica.batching import split_batches
-from cluster.replica.commands import encode
+from cluster.replica.commands import Command, encode
 from services.broker.catalog import PRODUCER_IDS_TO_SKIP, AllocateProducerIds
 from services.broker.groups.offsets import ClampOffsets, RecoverGroups
 from services.broker.node import BrokerNode
@@ -20,12 +21,12 @@ from services.broker.transactions.records import DeleteTransactionalIds
 
 def recovery_commands(*, is_catalog: bool) -> list[bytes]:
     """Returns the commands that the catalog or a shard applies first after `orrery recover`."""
-    commands = (
-        (AllocateProducerIds(PRODUCER_IDS_TO_SKIP),)
-        if is_catalog
-        else (DeleteTransactionalIds(), AbortOpenTransactions(), RecoverGroups(), ForgetMovedMessages())
-    )
-    return [each.prefix + encode(each) for each in commands]
+    commands: list[Command[Any, Any]]
+    if is_catalog:
+        commands = [AllocateProducerIds(PRODUCER_IDS_TO_SKIP)]
+    else:
+        commands = [DeleteTransactionalIds(), AbortOpenTransactions(), RecoverGroups(), ForgetMovedMessages()]
+    return [command.prefix + encode(command) for command in commands]
 
 
 class OffsetRecovery:
@@ -41,8 +42,8 @@ class OffsetRecovery:
         async with self._clamping:
             if not any(shard.groups.has_unclamped_offsets for shard in shards):
                 return
-            for each in (self._node.catalog_shard, *shards):
-                await each.read_barrier()
+            for shard in (self._node.catalog_shard, *shards):
+                await shard.read_barrier()
             for shard in shards:
                 if shard.groups.has_unclamped_offsets:
                     for batch in split_batches(self._exceeded_ends(shard)):
@@ -50,10 +51,12 @@ class OffsetRecovery:
                     await shard.propose(ClampOffsets([], is_last=True))
 
     def _exceeded_ends(self, shard: DataShard) -> list[tuple[str, str, int, int]]:
-        return [
-            (group, name, number, end)
-            for group, record in shard.groups.groups.items()
-            for name, topic in record.offsets.items()
-            for number, offset in topic.partitions.items()
-            if offset.offset > (end := self._node.log_end_offset(name, number))
-        ]
+        """Returns the group, topic, partition and log end offset of each committed offset that is beyond the log."""
+        ends = []
+        for group, record in shard.groups.groups.items():
+            for name, topic in record.offsets.items():
+                for number, committed in topic.partitions.items():
+                    end = self._node.log_end_offset(name, number)
+                    if committed.offset > end:
+                        ends.append((group, name, number, end))
+        return ends
