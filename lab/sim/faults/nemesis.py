@@ -1,6 +1,6 @@
 """The base classes of faults (nemeses, in Jepsen's terms), and the selection of their targets.
 
-    async with IsolateLeader().active_on(cluster):  # injects the fault, and heals only that fault on exit
+    async with IsolateLeader().on(cluster):  # injects the fault, and heals only that fault on exit
         await asyncio.sleep(5)
 
 A nemesis makes all choices with the world's generator and records its actions in the trace. Several may be active
