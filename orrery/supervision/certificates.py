@@ -79,27 +79,29 @@ class CertificateAuthority:
         """Returns a certificate for `name` that covers `hosts` (names or addresses), reusing one that is
         still valid. `dns_names` are listed as names even if they are addresses.
         """
-        made = Certificate(self.directory / f"{name}.crt", self.directory / f"{name}.key")
-        wanted = [*_subject_alt_names(hosts), *map(x509.DNSName, dns_names)]
-        if made.certificate.exists() and made.key.exists() and _is_certificate_reusable(made.certificate, wanted):
-            return made
-        self._write(made, name, [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH], wanted)
-        return made
+        files = Certificate(self.directory / f"{name}.crt", self.directory / f"{name}.key")
+        alt_names = [*_subject_alt_names(hosts), *map(x509.DNSName, dns_names)]
+        if files.certificate.exists() and files.key.exists() and _is_certificate_reusable(files.certificate, alt_names):
+            return files
+        self._write(files, name, [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH], alt_names)
+        return files
 
     def issue_for_client(self, name: str, directory: Path) -> Certificate:
         """Writes a new certificate and key to `directory`. No server can present the certificate."""
-        made = Certificate(directory / f"{name}.crt", directory / f"{name}.key")
-        self._write(made, name, [ExtendedKeyUsageOID.CLIENT_AUTH], [])
-        return made
+        files = Certificate(directory / f"{name}.crt", directory / f"{name}.key")
+        self._write(files, name, [ExtendedKeyUsageOID.CLIENT_AUTH], [])
+        return files
 
     def _write(
-        self, made: Certificate, name: str, usages: list[x509.ObjectIdentifier], wanted: list[x509.GeneralName]
+        self, files: Certificate, name: str, usages: list[x509.ObjectIdentifier], alt_names: list[x509.GeneralName]
     ) -> None:
         authority = _read_certificate(self.certificate)
         authority_key = _read_key(self._key_file)
         # Verification fails unless this equals the CA's own identifier, which need not be derived from its key.
-        own = _key_identifier(authority) or x509.SubjectKeyIdentifier.from_public_key(authority_key.public_key())
-        identifier = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
+        subject_identifier = _key_identifier(authority) or x509.SubjectKeyIdentifier.from_public_key(
+            authority_key.public_key()
+        )
+        identifier = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(subject_identifier)
         key = ec.generate_private_key(ec.SECP256R1())
         builder = (
             _certificate_builder(_x509_name(name), authority.subject, key.public_key(), CERTIFICATE_DAYS)
@@ -107,11 +109,11 @@ class CertificateAuthority:
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(identifier, critical=False)
         )
-        if wanted:
-            builder = builder.add_extension(x509.SubjectAlternativeName(wanted), critical=False)
-        write_atomically(made.key, _private_key_pem(key))
+        if alt_names:
+            builder = builder.add_extension(x509.SubjectAlternativeName(alt_names), critical=False)
+        write_atomically(files.key, _private_key_pem(key))
         write_atomically(
-            made.certificate, builder.sign(authority_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+            files.certificate, builder.sign(authority_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
         )
 
     def write_pkcs12_bundle(self, name: str) -> Path:
@@ -144,20 +146,22 @@ def _read_key(file: Path) -> ec.EllipticCurvePrivateKey:
 
 
 def _key_identifier(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier | None:
-    """Returns None for a certificate of a release that omitted the extensions which Python 3.13 requires."""
-    values = (each.value for each in certificate.extensions)
-    return next((each for each in values if isinstance(each, x509.SubjectKeyIdentifier)), None)
+    """Returns the subject key identifier. Earlier releases omitted this extension, which Python 3.13 requires."""
+    for extension in certificate.extensions:
+        if isinstance(extension.value, x509.SubjectKeyIdentifier):
+            return extension.value
+    return None
 
 
-def _is_certificate_reusable(certificate: Path, wanted: list[x509.GeneralName]) -> bool:
-    found = _read_certificate(certificate)
-    if not _key_identifier(found) or found.not_valid_after_utc < datetime.now(UTC) + timedelta(days=RENEW_DAYS):
+def _is_certificate_reusable(certificate: Path, alt_names: list[x509.GeneralName]) -> bool:
+    existing = _read_certificate(certificate)
+    if not _key_identifier(existing) or existing.not_valid_after_utc < datetime.now(UTC) + timedelta(days=RENEW_DAYS):
         return False
     try:
-        names = list(found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+        names = list(existing.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
     except x509.ExtensionNotFound:
         names = []
-    return names == wanted
+    return names == alt_names
 
 
 def _subject_alt_names(hosts: Iterable[str]) -> list[x509.GeneralName]:

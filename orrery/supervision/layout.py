@@ -43,19 +43,22 @@ def parse_services(text: str | None) -> list[str] | None:
     names = [name.strip() for name in text.split(",") if name.strip()]
     if not names:
         raise OperatorError(f"the list of services is empty; choose from: {', '.join(SERVICES)}, all", code=2)
-    return [service for name in names for service in (all_services() if name == "all" else [name])]
+    services = []
+    for name in names:
+        services += all_services() if name == "all" else [name]
+    return services
 
 
 def services_with_dependencies(services: Sequence[str], profile: str = "standard") -> list[str]:
     """Returns the services and their dependencies, dependencies first."""
-    found: dict[str, None] = {}
+    ordered: dict[str, None] = {}
     for service in services:
         is_alone = profile == "small" and SERVICES[service].runs_external_server
         if not is_alone:
             for needed, _ in SERVICES[service].needs.values():
-                found |= dict.fromkeys(services_with_dependencies([needed], profile))
-        found[service] = None
-    return list(found)
+                ordered |= dict.fromkeys(services_with_dependencies([needed], profile))
+        ordered[service] = None
+    return list(ordered)
 
 
 def required_port_count(state: ClusterState) -> int:
@@ -75,14 +78,14 @@ def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) 
     if state.profile == "small":
         # Without it, the first registration waits until gossip has found the registry.
         extra_settings["registration.endpoints"] = [
-            str(each.address("client")) for each in cluster_nodes(state) if each.service.name == "registry"
+            str(other.address("client")) for other in cluster_nodes(state) if other.service.name == "registry"
         ]
     for path, value in (extra_settings | _overrides(state, node.service.name)).items():
         *sections, key = path.split(".")
-        at = document
+        table = document
         for name in sections:
-            at = cast("Document", at.setdefault(name, {}))
-        at[key] = value
+            table = cast("Document", table.setdefault(name, {}))
+        table[key] = value
     return f"# Written by `orrery up`; rewritten at every start of the node.\n{to_toml(document)}"
 
 
@@ -93,11 +96,11 @@ def pending_settings(directory: ClusterDirectory, state: ClusterState, name: str
         document = tomllib.loads(directory.config_path(name).read_text(encoding="utf-8")) if wanted else {}
     except (OSError, ValueError):
         document = {}
-    return {
-        path: "(hidden)" if path.endswith(SECRET_SUFFIXES) else value
-        for path, value in wanted.items()
-        if get_by_dotted_path(document, path) != value
-    }
+    pending: dict[str, Value] = {}
+    for path, value in wanted.items():
+        if get_by_dotted_path(document, path) != value:
+            pending[path] = "(hidden)" if path.endswith(SECRET_SUFFIXES) else value
+    return pending
 
 
 def _overrides(state: ClusterState, service: str) -> dict[str, Value]:
@@ -112,10 +115,12 @@ def get_by_dotted_path(document: object, path: str) -> object:
 
 
 def _removed_members(state: ClusterState) -> list[Node]:
-    return [
-        replace(Node.on_shared_host(name, name.rpartition("-")[0], state.host, state.port_base), has_left=True)
-        for name in state.left
-    ]
+    members = []
+    for name in state.left:
+        service, _, _ = name.rpartition("-")
+        node = Node.on_shared_host(name, service, state.host, state.port_base)
+        members.append(replace(node, has_left=True))
+    return members
 
 
 def derived_settings(directory: ClusterDirectory, state: ClusterState, node: Node) -> Document:
@@ -127,12 +132,13 @@ def derived_settings(directory: ClusterDirectory, state: ClusterState, node: Nod
         data_dir=str(directory.data_path(node.name)),
         keys_file=str(directory.membership_keys),
     )
-    document["faults"] = {"nodes": [f"{each.name}={each.address('admin')}" for each in cluster_nodes(state)]}
+    document["faults"] = {"nodes": [f"{member.name}={member.address('admin')}" for member in cluster_nodes(state)]}
     for setting, (service, endpoint) in node.service.stable_urls.items():
-        other = next(each for each in cluster_nodes(state) if each.service.name == service)
+        other = next(member for member in cluster_nodes(state) if member.service.name == service)
         section, _, key = setting.partition(".")
         values = document[section]
         assert isinstance(values, dict)
         other = replace(other, ports=other.ports | shared_ports(state, other))
-        values[key] = str(with_standard_ports(other, standard_ports(state, service)).endpoints[endpoint])
+        other = with_standard_ports(other, standard_ports(state, service))
+        values[key] = str(other.endpoints[endpoint])
     return document

@@ -70,7 +70,9 @@ def _is_owned(entry: Path, patterns: list[str]) -> bool:
     if entry.name == _IGNORE_FILE:
         return entry.is_file() and entry.read_bytes().startswith(_IGNORE_HEADER.encode())
     # An interrupted atomic write of NAME leaves a file named `.NAME.RANDOM`.
-    name = entry.name[1:].rpartition(".")[0] if entry.name.startswith(".") else entry.name
+    name = entry.name
+    if name.startswith("."):
+        name, _, _ = name.removeprefix(".").rpartition(".")
     return any(fnmatchcase(name, pattern) for pattern in patterns)
 
 
@@ -92,31 +94,39 @@ def reject_foreign_data(directory: Path) -> None:
 
 def _existing_patterns(root: Path, nodes: Collection[str]) -> dict[str, list[str]]:
     """Returns `_patterns`, in which a node's data is that of one of `nodes` or of a former member."""
-    named = [each for each in _entries(root / "data") if each.is_dir() and _is_owned(each, _NODES)]
-    former = [each.name for each in named if not _is_foreign_data(each)]
+    named = [entry for entry in _entries(root / "data") if entry.is_dir() and _is_owned(entry, _NODES)]
+    former = [entry.name for entry in named if not _is_foreign_data(entry)]
     return _patterns() | {"data": [*nodes, *former, *_BACKUP_DIRECTORIES]}
 
 
 def _has_only_owned(directory: Path, patterns: list[str]) -> bool:
-    return all(
-        _is_owned(entry, patterns)
-        and (entry.name not in _SHARED_DIRECTORIES or _has_only_owned(entry, _SHARED_DIRECTORIES[entry.name]))
-        for entry in _entries(directory)
-    )
+    for entry in _entries(directory):
+        if not _is_owned(entry, patterns):
+            return False
+        if entry.name in _SHARED_DIRECTORIES and not _has_only_owned(entry, _SHARED_DIRECTORIES[entry.name]):
+            return False
+    return True
 
 
 def _is_dedicated(root: Path) -> bool:
+    """Returns whether the directory holds only the cluster's files."""
     patterns = _existing_patterns(root, ())
-    return _has_only_owned(root, [*patterns, *_ROOT_FILES, _HISTORIES]) and all(
-        _has_only_owned(root / name, [*own, "console-login.toml"]) for name, own in patterns.items()
-    )
+    if not _has_only_owned(root, [*patterns, *_ROOT_FILES, _HISTORIES]):
+        return False
+    for name, entry_patterns in patterns.items():
+        if not _has_only_owned(root / name, [*entry_patterns, "console-login.toml"]):
+            return False
+    return True
 
 
 def _owned_entries(directory: Path, patterns: list[str]) -> Iterator[Path]:
     for entry in _entries(directory):
-        if _is_owned(entry, patterns):
-            is_shared = entry.name in _SHARED_DIRECTORIES
-            yield from _owned_entries(entry, _SHARED_DIRECTORIES[entry.name]) if is_shared else [entry]
+        if not _is_owned(entry, patterns):
+            continue
+        if entry.name in _SHARED_DIRECTORIES:
+            yield from _owned_entries(entry, _SHARED_DIRECTORIES[entry.name])
+        else:
+            yield entry
 
 
 def find_conflicts(root: Path) -> list[Path]:
@@ -125,9 +135,14 @@ def find_conflicts(root: Path) -> list[Path]:
     is_in_use = (root / "state.json").exists() or any(_is_owned(root / name / _IGNORE_FILE, []) for name in patterns)
     if is_in_use or _is_dedicated(root):
         return []
-    found = [entry for name, own in patterns.items() if name != "data" for entry in _owned_entries(root / name, own)]
+    conflicts: list[Path] = []
+    for name, entry_patterns in patterns.items():
+        if name != "data":
+            conflicts += _owned_entries(root / name, entry_patterns)
     lock = root / "lock"
-    return [*found, lock] if lock.is_file() and lock.stat().st_size else found
+    if lock.is_file() and lock.stat().st_size > 0:
+        conflicts.append(lock)
+    return conflicts
 
 
 def hide_from_git(root: Path) -> None:
@@ -141,10 +156,10 @@ def hide_from_git(root: Path) -> None:
         if _is_dedicated(root):
             (root / _IGNORE_FILE).write_text(f"{_IGNORE_HEADER}*\n")
             return
-        for name, own in _patterns().items():
+        for name, entry_patterns in _patterns().items():
             (root / name).mkdir(mode=0o700, exist_ok=True)
             with suppress(FileExistsError), (root / name / _IGNORE_FILE).open("x") as file:
-                file.write(_IGNORE_HEADER + "".join(f"/{pattern}\n" for pattern in (*own, _IGNORE_FILE)))
+                file.write(_IGNORE_HEADER + "".join(f"/{pattern}\n" for pattern in (*entry_patterns, _IGNORE_FILE)))
 
 
 def _remove_entries(directory: Path, patterns: list[str]) -> list[Path]:
@@ -171,7 +186,9 @@ def remove_owned_files(root: Path, nodes: Collection[str]) -> list[Path]:
     Returns the entries that remain.
     """
     patterns = _existing_patterns(root, nodes)
-    kept = [entry for name, own in patterns.items() for entry in _remove_entries(root / name, own)]
+    kept = [
+        entry for name, entry_patterns in patterns.items() for entry in _remove_entries(root / name, entry_patterns)
+    ]
     for name in _ROOT_FILES:
         (root / name).unlink(missing_ok=True)
     if _is_owned(root / _IGNORE_FILE, []) and not kept and not (root / _HISTORIES).exists():

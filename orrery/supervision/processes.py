@@ -18,6 +18,8 @@ from plugin.local.liveness import is_alive, is_process_suspended, process_start_
 from runtime.platform import close_descriptors_from, signal_process
 
 _WAIT_STEP_S = 0.02
+_CHANNEL_DESCRIPTOR = 3
+"""The first descriptor after the standard streams."""
 _started: "list[ChildProcess]" = []
 
 
@@ -37,11 +39,12 @@ def signal_tree(pid: int | None, start: str, number: signal.Signals) -> bool:
         return False
     signalled: set[int] = set()
     # A process can fork until it is stopped.
-    while found := [child for child in descendants(pid) if child not in signalled]:
-        signalled.update(found)
-        for child in found:
+    while True:
+        children = [child for child in descendants(pid) if child not in signalled]
+        signalled.update(children)
+        for child in children:
             send_signal(child, process_start_time(child) or "", number)
-        if number != signal.SIGSTOP:
+        if not children or number != signal.SIGSTOP:
             break
     return True
 
@@ -80,11 +83,11 @@ class ChildProcess:
     def _wait(self, options: int) -> int | None:
         if self.returncode is None:
             try:
-                ended, status = os.waitpid(self.pid, options)
-            except ChildProcessError:
-                ended = self.pid
+                reaped_pid, status = os.waitpid(self.pid, options)
+            except ChildProcessError:  # It has been reaped elsewhere, so its exit code is unknown.
+                reaped_pid = self.pid
                 status = 0
-            if ended:
+            if reaped_pid:
                 self.returncode = os.waitstatus_to_exitcode(status)
         return self.returncode
 
@@ -119,10 +122,10 @@ def fork(
             opened = os.open(path, flags, 0o640)
             os.dup2(opened, descriptor)
         os.dup2(1, 2)
-        # These include the lock of the cluster's directory, which the child must not hold.
-        if channel is not None and channel != 3:
-            os.dup2(channel, 3, inheritable=False)
-        close_descriptors_from(3 if channel is None else 4)
+        if channel is not None and channel != _CHANNEL_DESCRIPTOR:
+            os.dup2(channel, _CHANNEL_DESCRIPTOR, inheritable=False)
+        # The other descriptors include the lock of the cluster's directory, which the child must not hold.
+        close_descriptors_from(_CHANNEL_DESCRIPTOR if channel is None else _CHANNEL_DESCRIPTOR + 1)
         os.environ.clear()
         os.environ.update(environment)
         os.chdir(directory)

@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain
 from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES, default_services, require_installed
@@ -110,7 +109,9 @@ class Supervisor:
 
     def is_running_or_has_data(self, state: ClusterState | None) -> bool:
         """Returns whether the cluster is running or has data, so that its ports and profile are fixed."""
-        return state is not None and bool(self.running_nodes(state) or any((self.directory.root / "data").glob("*/*")))
+        if state is None:
+            return False
+        return bool(self.running_nodes(state)) or any((self.directory.root / "data").glob("*/*"))
 
     def can_move_ports(self, state: ClusterState | None) -> bool:
         """Returns whether the port base can change: the cluster has no data, or was restored and has never started."""
@@ -137,37 +138,22 @@ class Supervisor:
         A cluster with data keeps its addresses and profile, because members store each other's addresses. `services`
         and `settings` are added to those that the cluster has. Without `services`, a new one has the defaults.
         """
-        known = self.directory.load()
+        stored = self.directory.load()
         if services is None:
-            services = default_services() if known is None else ()
+            services = default_services() if stored is None else ()
         for service in services:
             if service not in SERVICES:
                 raise OperatorError(f"there is no service {service!r}; there are: {', '.join(SERVICES)}", code=2)
-        state = known or ClusterState(layout.HOST, 0, "", secrets.token_hex(8))
+        state = stored or ClusterState(host=layout.HOST, port_base=0, profile="", cluster_token=secrets.token_hex(8))
         if state.host == "localhost":  # Release 0.4 stored this name, with which no node could start.
             state.host = layout.HOST
-        there = {}
+        existing_nodes = {}
         earlier_names = {*state.nodes, *state.left}
-        if known is not None and self.is_running_or_has_data(known):
-            there = known.nodes
-            if port_base is not None and self.can_move_ports(known):
-                known.port_base = port_base
-            wishes = {
-                "--host": (None if is_loopback(known.host) else host, known.host),
-                "--port-base": (port_base, known.port_base),
-                "--profile": (profile, known.profile),
-            }
-            for option, (wish, fact) in wishes.items():
-                if wish is not None and wish != fact:
-                    raise OperatorError(
-                        f"the cluster in {self.directory.root} was created with {option} {fact}; "
-                        "use another --data-dir, or `orrery reset` to wipe it"
-                    )
-            if secure and not known.certificates:
-                raise OperatorError(
-                    f"the cluster in {self.directory.root} was created without --secure; "
-                    "use another --data-dir, or `orrery reset` to wipe it"
-                )
+        if stored is not None and self.is_running_or_has_data(stored):
+            existing_nodes = stored.nodes
+            if port_base is not None and self.can_move_ports(stored):
+                stored.port_base = port_base
+            self._reject_changed_options(stored, host, port_base, profile, secure=secure)
         else:
             # After a failed first start, the stored ports and profile remain the defaults.
             state.host = host or layout.HOST
@@ -176,7 +162,7 @@ class Supervisor:
             state.certificates = str(self.directory.certificates) if secure else ""
             state.member_ids = {}
             state.left = []
-        is_running = known is not None and bool(self.running_nodes(known))
+        is_running = stored is not None and bool(self.running_nodes(stored))
         if users and not state.users_keys_file:
             if is_running:
                 raise OperatorError("the cluster is running without --users; run `orrery down` first")
@@ -184,28 +170,36 @@ class Supervisor:
         choose_dev_mode(state, dev, is_running=is_running)
         choose_ports(state, ports, is_running=is_running)
         state.ports_are_public &= is_running  # A container's volume may be started on the host.
-        wanted = [*state.services, *services]
-        if state.users_keys_file:
-            wanted.insert(0, "kv")
-        state.nodes = {}
-        for service in layout.services_with_dependencies(wanted, state.profile):
-            try:
-                require_installed(SERVICES[service], is_alone=state.profile == "small")
-            except ValueError as error:
-                raise OperatorError(str(error)) from error
-            names = [name for name, node in there.items() if node.service == service]
-            for name in names or layout.node_names(service, state.profile):
-                state.nodes[name] = there.get(name) or NodeState(service)
-        for path in map(self.directory.data_path, sorted(state.nodes.keys() - earlier_names)):
-            reject_foreign_data(path)
+        state.nodes = _choose_nodes(state, services, existing_nodes)
+        for name in sorted(state.nodes.keys() - earlier_names):
+            reject_foreign_data(self.directory.data_path(name))
         cluster_nodes(state)  # Validates the port range.
         reject_duplicate_ports(state)
-        self._merge_settings(state, settings or {}, there)
+        self._merge_settings(state, settings or {}, existing_nodes)
         merge_shared_settings(self.directory, state, settings or {}, is_running=is_running)
         for name, node in state.nodes.items():
             if SERVICES[node.service].runs_external_server and not self.is_running(node):
                 check_installation(self.directory, state, node.service, name)
         return state
+
+    def _reject_changed_options(
+        self, stored: ClusterState, host: str | None, port_base: int | None, profile: str | None, *, secure: bool
+    ) -> None:
+        """Raises OperatorError for an option that differs from the one with which the cluster was created."""
+        requested_host = None if is_loopback(stored.host) else host
+        options = {
+            "--host": (requested_host, stored.host),
+            "--port-base": (port_base, stored.port_base),
+            "--profile": (profile, stored.profile),
+        }
+        advice = "use another --data-dir, or `orrery reset` to wipe it"
+        for option, (requested, current) in options.items():
+            if requested is not None and requested != current:
+                raise OperatorError(
+                    f"the cluster in {self.directory.root} was created with {option} {current}; {advice}"
+                )
+        if secure and not stored.certificates:
+            raise OperatorError(f"the cluster in {self.directory.root} was created without --secure; {advice}")
 
     def _merge_settings(
         self, state: ClusterState, settings: Mapping[str, Mapping[str, Value]], existing: Mapping[str, NodeState]
@@ -241,10 +235,11 @@ class Supervisor:
         faults.heal_all(self.directory, state)
         names = [name for name in state.nodes if not self.is_running(state.nodes[name])]
         self.require_free_ports(state, [resolve_node(state, name) for name in names])
-        if names and state.profile == "small" and (running := self.running_nodes(state)):
-            # A service was added. All nodes share one process, which must restart to include it.
-            self.stop(state, running)
-            names = list(state.nodes)
+        if names and state.profile == "small":
+            running = self.running_nodes(state)
+            if running:  # A service was added. All nodes share one process, which must restart to include it.
+                self.stop(state, running)
+                names = list(state.nodes)
         preload_services([resolve_node(state, name) for name in names])
         try:
             # A page that this process changes between two forks is not shared by their children.
@@ -256,7 +251,7 @@ class Supervisor:
             self.wait_ready(state, list(state.nodes), report)
             require_standard_ports_held(self.directory, state)
         except BaseException as error:
-            # A node that exited by itself keeps the desired state `running_nodes`, so `status` shows it as crashed.
+            # A node that exited by itself keeps the desired state `running`, so `status` shows it as crashed.
             self.stop(state, [name for name in names if self.is_running(state.nodes[name])])
             if isinstance(error, NodeFailed):
                 raise OperatorError(f"{error}\nThe processes that this command started were stopped.") from error
@@ -281,11 +276,11 @@ class Supervisor:
         start = process_start_time(child.pid) or "ended"
         for name in names:
             self.children[name] = child
-            known = state.nodes[name]
-            known.desired = "running"
-            known.pid = child.pid
-            known.start = start
-            known.started_wall_s = time.time()
+            node = state.nodes[name]
+            node.desired = "running"
+            node.pid = child.pid
+            node.start = start
+            node.started_wall_s = time.time()
         self.directory.save(state)
         self.directory.claim_processes(state)
 
@@ -343,11 +338,11 @@ class Supervisor:
         read_console_key(self.directory)
         nodes = cluster_nodes(state)
         certificate = nodes[0].client_certificate
-        asks = {
+        targets = {
             "nodes": {node.name: (node.host, node.ports["admin"]) for node in nodes},
-            "certificate": certificate and certificate._asdict(),
+            "certificate": certificate._asdict() if certificate else None,
         }
-        write_atomically(self.directory.console_targets_path, json.dumps(asks))
+        write_atomically(self.directory.console_targets_path, json.dumps(targets))
         if not is_alive(state.console_pid, state.console_start):
             if problem := port_unavailable_reason(address.host, address.port):
                 raise OperatorError(f"there is no console: {problem}")
@@ -396,9 +391,9 @@ class Supervisor:
         With `give_up`, the timeout starts again whenever a node advances in a startup step. A step that is repeated
         after a failure advances only beyond its earlier position.
         """
-        began_s = time.monotonic()
-        seconds = self._ready_s_max if within_s is None else within_s
-        deadline_s = began_s + seconds
+        started_s = time.monotonic()
+        timeout_s = self._ready_s_max if within_s is None else within_s
+        deadline_s = started_s + timeout_s
         positions: dict[tuple[str, str], int] = {}
         waiting = dict.fromkeys(names, "starting")
         while waiting:
@@ -407,26 +402,29 @@ class Supervisor:
                 if not self.is_running(state.nodes[name]):
                     report(name, "failed", "red")
                     raise self._early_exit_error(state, name)
-                why = unready_reason(resolve_node(state, name))
-                if why is None:
+                reason = unready_reason(resolve_node(state, name))
+                if reason is None:
                     del waiting[name]
                     report(name, "ready", "green")
                     continue
-                waiting[name] = why
-                if give_up and _record_progress(positions, name, why):
-                    deadline_s = time.monotonic() + seconds
-                report(name, why if why.startswith(WAITING_DETAIL_PREFIX) else f"waiting: {why}", "")
+                waiting[name] = reason
+                if give_up and _record_progress(positions, name, reason):
+                    deadline_s = time.monotonic() + timeout_s
+                report(name, reason if reason.startswith(WAITING_DETAIL_PREFIX) else f"waiting: {reason}", "")
                 if len(state.colocated_nodes(name)) > 1:
                     break  # Every request takes CPU time from the one process that is starting.
             if waiting and time.monotonic() > deadline_s:
                 if not give_up:
                     return False
-                name, why = _likely_cause(state, waiting)
-                what = f"{name} was not ready after {deadline_s - began_s:.0f} s: {why}"
+                name, reason = _likely_cause(state, waiting)
+                what = f"{name} was not ready after {deadline_s - started_s:.0f} s: {reason}"
                 raise NodeFailed(name, what, self.log_tail(state, name))
             if waiting:
-                starting = len({state.nodes[name].pid for name in waiting})
-                time.sleep(min(POLL_S, max(FIRST_POLL_S * starting, (time.monotonic() - began_s) / 50)))
+                # The interval grows with the number of starting processes, and with the time since the start.
+                process_count = len({state.nodes[name].pid for name in waiting})
+                elapsed_s = time.monotonic() - started_s
+                interval_s = max(FIRST_POLL_S * process_count, elapsed_s / 50)
+                time.sleep(min(POLL_S, interval_s))
         return True
 
     def _early_exit_error(self, state: ClusterState, name: str) -> "NodeFailed":
@@ -446,12 +444,12 @@ class Supervisor:
         time and returns their names.
         """
         names = list(dict.fromkeys(other for name in names for other in state.colocated_nodes(name)))
-        asked = set()
+        signalled_pids = set()
         for name in names:
             node = state.nodes[name]
             node.desired = "stopped"
-            if node.pid not in asked:  # A second signal would terminate it immediately.
-                asked.add(node.pid)
+            if node.pid not in signalled_pids:  # A second signal would terminate it immediately.
+                signalled_pids.add(node.pid)
                 processes.send_signal(node.pid, node.start, signal.SIGTERM)
                 # A paused process handles SIGTERM only after SIGCONT.
                 processes.resume_if_paused(node.pid, node.start)
@@ -463,7 +461,8 @@ class Supervisor:
         deadline_s = time.monotonic() + STOP_S_MAX
         for name in names:
             node = state.nodes[name]
-            if not self._wait_for_exit(name, node, max(0.0, deadline_s - time.monotonic())):
+            remaining_s = max(0.0, deadline_s - time.monotonic())
+            if not self._wait_for_exit(name, node, remaining_s):
                 forced.append(name)
                 processes.send_signal(node.pid, node.start, signal.SIGKILL)
                 self._wait_for_exit(name, node, KILL_S_MAX)
@@ -498,20 +497,15 @@ class Supervisor:
         """Raises OperatorError that names the first port of these nodes that is in use, and its owner."""
         if conflicts := list(find_standard_port_conflicts(self.directory, state, nodes)):
             raise OperatorError("\n".join(conflicts))
-        problems = (
-            f"{problem} (wanted by {node.name} as its {name} port)"
-            for node in nodes
-            for name, port in node.service.ports.items()
-            if (problem := port_unavailable_reason(node.host, node.ports[name], datagrams=port.has_datagrams))
-            is not None
-        )
-        if first := next(chain(problems, find_shared_port_conflicts(state, nodes)), None):
-            if os.strerror(errno.EADDRNOTAVAIL) in first:
-                raise OperatorError(f"{first}. No interface of this machine has the address {state.host}.")
-            advice = "use `--port-base auto`"
-            if not self.can_move_ports(state):
-                advice = "start a new cluster with another --data-dir and `--port-base auto`; this one keeps its ports"
-            raise OperatorError(f"{first}. Free the port, or {advice}.")
+        problem = _find_port_problem(state, nodes)
+        if not problem:
+            return
+        if os.strerror(errno.EADDRNOTAVAIL) in problem:
+            raise OperatorError(f"{problem}. No interface of this machine has the address {state.host}.")
+        advice = "use `--port-base auto`"
+        if not self.can_move_ports(state):
+            advice = "start a new cluster with another --data-dir and `--port-base auto`; this one keeps its ports"
+        raise OperatorError(f"{problem}. Free the port, or {advice}.")
 
     def _wait_for_exit(self, name: str, node: NodeState, within_s: float) -> bool:
         gone = processes.wait_for_exit(node.pid, node.start, within_s)
@@ -529,16 +523,51 @@ class NodeFailed(OperatorError):
 
     def __init__(self, node: str, what: str, log: Sequence[str]) -> None:
         # Only the first line of each record is shown. It has the cause; the traceback stays in the log.
-        lines = ((node_of_line(node, line), format_log_line(line).partition("\n")[0]) for line in log)
-        shown = "\n".join(f"  {writer} | {line}" for writer, line in lines) or f"  {node} printed nothing"
+        lines = []
+        for record in log:
+            first_line, _, _ = format_log_line(record).partition("\n")
+            lines.append(f"  {node_of_line(node, record)} | {first_line}")
+        shown = "\n".join(lines) or f"  {node} printed nothing"
         super().__init__(f"{what}. The end of its log:\n{shown}")
         self.node = node
 
 
-def _record_progress(positions: dict[tuple[str, str], int], name: str, why: str) -> bool:
-    """Records the positions of the startup steps that a node reports in `why`. Returns whether any has advanced."""
+def _choose_nodes(
+    state: ClusterState, added_services: Sequence[str], existing: Mapping[str, NodeState]
+) -> dict[str, NodeState]:
+    """Returns the nodes of the cluster's services, the added ones and their dependencies. Raises OperatorError.
+
+    A service that has `existing` nodes keeps them. Any other gets the nodes of the profile.
+    """
+    services = [*state.services, *added_services]
+    if state.users_keys_file:
+        services.insert(0, "kv")  # It stores the users.
+    nodes = {}
+    for service in layout.services_with_dependencies(services, state.profile):
+        try:
+            require_installed(SERVICES[service], is_alone=state.profile == "small")
+        except ValueError as error:
+            raise OperatorError(str(error)) from error
+        existing_names = [name for name, node in existing.items() if node.service == service]
+        for name in existing_names or layout.node_names(service, state.profile):
+            nodes[name] = existing.get(name) or NodeState(service)
+    return nodes
+
+
+def _find_port_problem(state: ClusterState, nodes: Sequence[Node]) -> str | None:
+    """Returns the reason why the first unavailable port of the nodes cannot be used, or None."""
+    for node in nodes:
+        for name, port in node.service.ports.items():
+            reason = port_unavailable_reason(node.host, node.ports[name], datagrams=port.has_datagrams)
+            if reason is not None:
+                return f"{reason} (wanted by {node.name} as its {name} port)"
+    return next(iter(find_shared_port_conflicts(state, nodes)), None)
+
+
+def _record_progress(positions: dict[tuple[str, str], int], name: str, reason: str) -> bool:
+    """Records the positions of the startup steps that a node reports in `reason`. Returns whether any has advanced."""
     has_advanced = False
-    for step, digits in _STEP_POSITION.findall(why):
+    for step, digits in _STEP_POSITION.findall(reason):
         position = int(digits.replace(",", ""))
         furthest = positions.setdefault((name, step), position)
         if position > furthest:
@@ -549,9 +578,12 @@ def _record_progress(positions: dict[tuple[str, str], int], name: str, why: str)
 
 def _likely_cause(state: ClusterState, reasons: Mapping[str, str]) -> tuple[str, str]:
     """Returns the first unready node and its reason, or else a member of its service that is not merely waiting."""
-    service = state.nodes[next(iter(reasons))].service
-    members = [(name, reason) for name, reason in reasons.items() if state.nodes[name].service == service]
-    return min(members, key=lambda member: member[1].startswith(WAITING_DETAIL_PREFIX))
+    first = next(iter(reasons))
+    service = state.nodes[first].service
+    for name, reason in reasons.items():
+        if state.nodes[name].service == service and not reason.startswith(WAITING_DETAIL_PREFIX):
+            return name, reason
+    return first, reasons[first]
 
 
 def unready_reason(node: Node) -> str | None:
@@ -564,8 +596,10 @@ def unready_reason(node: Node) -> str | None:
         return f"{WAITING_DETAIL_PREFIX}its admin port"
     if status == 200:
         return None
-    failing = [line[4:] for line in body.decode(errors="replace").splitlines() if line.startswith("[-] ")]
-    details = (
-        detail if (detail := line.partition(": ")[2]).startswith(WAITING_DETAIL_PREFIX) else line for line in failing
-    )
-    return "; ".join(dict.fromkeys(details)) or f"/readyz returns {status}"
+    reasons = []
+    for line in body.decode(errors="replace").splitlines():
+        if line.startswith("[-] "):  # A failing check has the form `[-] NAME: DETAIL`.
+            check = line.removeprefix("[-] ")
+            _, _, detail = check.partition(": ")
+            reasons.append(detail if detail.startswith(WAITING_DETAIL_PREFIX) else check)
+    return "; ".join(dict.fromkeys(reasons)) or f"/readyz returns {status}"
