@@ -45,7 +45,7 @@ def remote_nodes(addresses: str) -> list[NodeLog]:
     files = [os.environ.get(name, "") for name in CERTIFICATE_VARIABLES]
     certificate = ClientCertificate(*files) if all(files) else None
     try:
-        return [NodeLog(each, *split_address(each), certificate, token) for each in addresses.split(",")]
+        return [NodeLog(address, *split_address(address), certificate, token) for address in addresses.split(",")]
     except ValueError as error:
         raise OperatorError(f"--admin: {error}", code=2) from error
 
@@ -61,6 +61,7 @@ class ClusterLog:
         self.pool = pool
         self.nodes: dict[str, NodeLog] = {}
         self._unreachable: set[str] = set()
+        """The nodes whose last call failed."""
 
     def open(self) -> None:
         """Contacts the nodes, and validates the patterns against their operations. Raises OperatorError."""
@@ -77,16 +78,19 @@ class ClusterLog:
             try:
                 pattern.validate(operations)
             except ValueError as error:
-                if not self._unreachable or (pattern.protocol in operations and pattern.protocol != "grpc"):
+                # An unreachable node may serve an unknown protocol, or other gRPC operations.
+                has_all_operations = pattern.protocol in operations and pattern.protocol != "grpc"
+                if has_all_operations or not self._unreachable:
                     raise OperatorError(str(error), code=2) from error
                 print_error(f"warning: on the nodes that respond, {error}")
 
     def refresh_nodes(self) -> None:
         """Lists the nodes again. A node keeps its position unless it has a new address or cluster key."""
-        known = self.nodes
-        self.nodes = {
-            each.name: each if each != known.get(each.name) else known[each.name] for each in self._list_nodes()
-        }
+        nodes = {}
+        for node in self._list_nodes():
+            previous = self.nodes.get(node.name)
+            nodes[node.name] = previous if previous is not None and previous == node else node
+        self.nodes = nodes
 
     def is_selected(self, node: NodeLog) -> bool:
         """Returns whether a node is known to serve a protocol of the patterns. The others keep their fast paths."""
@@ -106,11 +110,8 @@ class ClusterLog:
                 self._unreachable.discard(name)
             except Unreachable as error:
                 node = self.nodes.get(name)
-                if (
-                    node is not None
-                    and name not in self._unreachable
-                    and (not node.protocols or self.is_selected(node))
-                ):
+                may_be_selected = node is not None and (not node.protocols or self.is_selected(node))
+                if may_be_selected and name not in self._unreachable:
                     print_error(f"warning: the requests of {name} are missing: {error}")
                 self._unreachable.add(name)
         return results

@@ -63,7 +63,7 @@ def run(
 ) -> int:
     """Runs `orrery requests`. Raises OperatorError."""
     try:
-        patterns = [RequestPattern.parse(each) for each in filters] or [RequestPattern()]
+        patterns = [RequestPattern.parse(text) for text in filters] or [RequestPattern()]
         record_s = None if record is None else _parse_record_s(record)
     except ValueError as error:
         raise OperatorError(str(error), code=2) from error
@@ -84,7 +84,8 @@ def run(
         if record_s is None:
             _print_recent(cluster, printer, DEFAULT_LINES if lines is None else lines)
         else:
-            count = len(cluster.on_selected_nodes(lambda node: node.renew(Lease("record", record_s, details))))
+            lease = Lease("record", record_s, details)
+            count = len(cluster.on_selected_nodes(lambda node: node.renew(lease)))
             state = f"records for {record}" if record_s else "has stopped recording in the background"
             print(f"The request log {state} on {format_node_count(count)}.")
     return 0
@@ -103,7 +104,8 @@ def _parse_record_s(text: str) -> float:
 def _print_recent(cluster: ClusterLog, printer: EntryPrinter, lines: int) -> None:
     entries = cluster.on_selected_nodes(NodeLog.read)
     printer.print(chain.from_iterable(entries.values()), last=lines)
-    if idle := [name for name in entries if not cluster.nodes[name].was_recording]:
+    idle = [name for name in entries if not cluster.nodes[name].was_recording]
+    if idle:
         where = "" if len(idle) == len(entries) else f" on {', '.join(idle)}"
         print_error(
             f"the request log is off{where}; run `orrery requests --follow` or `orrery requests --record 10m`,"

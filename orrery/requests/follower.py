@@ -40,11 +40,14 @@ class Follower:
         self._initial_nodes: set[str] = set()
         """The nodes that `start` has read. The logs of the others can begin with earlier entries."""
         self._reads: dict[str, Future[list[LogEntry] | None]] = {}
+        """The read in progress on each node. Its result is None if the node serves no selected protocol."""
         self._submitted_s: dict[str, float] = {}
+        """The time at which each node's latest read was submitted."""
         self._held: list[tuple[float, LogEntry]] = []
         """Entries with the time at which they finished, or were read if the node's clock is ahead."""
-        self._polls = 0
+        self._poll_count = 0
         self._stop_signal = 0
+        """The number of the first stop signal, or 0 if none has arrived."""
         self._signalled_s = 0.0
 
     def run(self, lines: int) -> int:
@@ -86,27 +89,36 @@ class Follower:
         with suppress(OperatorError, FileNotFoundError):  # The cluster's directory is being replaced.
             cluster.refresh_nodes()
         polled_s = time.time()
-        self._polls += 1
-        probes = self._polls % POLLS_PER_PROBE == 0
+        self._poll_count += 1
+        is_probe_due = self._poll_count % POLLS_PER_PROBE == 0
         for name, node in cluster.nodes.items():
-            if name not in self._reads and (probes or not node.protocols or cluster.is_selected(node)):
+            may_be_selected = not node.protocols or cluster.is_selected(node)
+            if name not in self._reads and (may_be_selected or is_probe_due):
                 self._reads[name] = cluster.pool.submit(self._read_if_selected, node)
                 self._submitted_s[name] = polled_s
         wait(self._reads.values(), timeout=POLL_S)
-        oldest_s = polled_s - HOLD_S_MAX
-        names = [*self._reads]
-        self._held += [(min(_finished_s(entry), time.time()), entry) for entry in self._take_finished_reads()]
+        self._print_due_entries(polled_s)
+
+    def _print_due_entries(self, polled_s: float) -> None:
+        """Prints the entries that no node can precede with an earlier one, or that have been held for HOLD_S_MAX."""
+        hold_limit_s = polled_s - HOLD_S_MAX
+        polled_nodes = list(self._reads)
+        for entry in self._take_finished_reads():
+            finished_s = min(_finished_s(entry), time.time())
+            self._held.append((finished_s, entry))
         # A finished read has all of a node's entries up to its start. Later ones wait for the next read.
-        complete_s = [oldest_s if name in self._reads else self._submitted_s[name] for name in names]
-        due_s = max(oldest_s, min(complete_s, default=polled_s))
-        due = [entry for at_s, entry in self._held if at_s < due_s]
-        self._held = [each for each in self._held if each[0] >= due_s]
+        complete_until_s = [hold_limit_s if name in self._reads else self._submitted_s[name] for name in polled_nodes]
+        all_complete_until_s = min(complete_until_s, default=polled_s)
+        due_s = max(hold_limit_s, all_complete_until_s)
+        due = [entry for finished_s, entry in self._held if finished_s < due_s]
+        self._held = [(finished_s, entry) for finished_s, entry in self._held if finished_s >= due_s]
         self._printer.print(due)
 
     def stop(self) -> list[LogEntry]:
         """Ends the leases, and returns the entries that have not been printed."""
         wait(self._reads.values())  # A late renewal would start the recording again.
-        remaining = [*(entry for _, entry in self._held), *self._take_finished_reads()]
+        remaining = [entry for _, entry in self._held]
+        remaining += self._take_finished_reads()
         for name, entries in self._cluster.on_selected_nodes(self._read_and_end_lease).items():
             remaining += self._accept(name, entries)
         return remaining
@@ -120,11 +132,14 @@ class Follower:
         return node.read(self._lease._replace(record_s=0))
 
     def _take_finished_reads(self) -> list[LogEntry]:
-        finished = {name: self._reads.pop(name) for name, future in tuple(self._reads.items()) if future.done()}
-        results = self._cluster.collect(finished)
-        return [
-            each for name, entries in results.items() if entries is not None for each in self._accept(name, entries)
-        ]
+        finished = {name: future for name, future in self._reads.items() if future.done()}
+        for name in finished:
+            del self._reads[name]
+        new_entries = []
+        for name, entries in self._cluster.collect(finished).items():
+            if entries is not None:
+                new_entries += self._accept(name, entries)
+        return new_entries
 
     def _accept(self, name: str, entries: list[LogEntry]) -> list[LogEntry]:
         """Warns of gaps before the entries of a read, and returns those that are new."""

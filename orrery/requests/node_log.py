@@ -44,7 +44,9 @@ class NodeLog:
     overwritten: int = field(default=0, compare=False)
     """The number of entries that the node overwrote between the last two reads."""
     _incarnation: str = field(default="", compare=False)
+    """The identifier of the process whose log was last read, or empty before the first read."""
     _next: int = field(default=0, compare=False)
+    """The number of the next entry to read from that process."""
 
     def open(self) -> dict[str, list[str]]:
         """Returns the names of the node's operations, by protocol. Raises Unreachable."""
@@ -57,20 +59,25 @@ class NodeLog:
         entries: list[LogEntry] = []
         self.overwritten = 0
         for number in range(PAGES_PER_READ_MAX):
+            is_first_page = number == 0
+            parameters: dict[str, object] = {"start": self._next}
+            if lease and is_first_page:
+                parameters |= lease._asdict()
             try:
-                page = self._fetch({"start": self._next, **(lease._asdict() if lease and not number else {})})
+                page = self._fetch(parameters)
             except Unreachable:
                 if not entries:
                     raise
                 break
-            if not number:
+            if is_first_page:
                 self.was_recording = page.is_recording
-            is_new = page.incarnation != self._incarnation
+            is_new_process = page.incarnation != self._incarnation
             self._incarnation = page.incarnation
-            if is_new and self._next:  # The process has restarted, and numbers its entries from 0 again.
+            if is_new_process and self._next:  # The process has restarted, and numbers its entries from 0 again.
                 self._next = 0
                 continue
-            self.overwritten += 0 if is_new else page.first - self._next
+            if not is_new_process:
+                self.overwritten += page.first - self._next
             entries += self._decode_entries(page)
             self._next = page.first + len(page.entries)
             if self._next >= page.end:
