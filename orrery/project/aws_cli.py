@@ -56,6 +56,7 @@ for word do
     case $word in --*=* | --debug | --no-*) ;; --*) is_value=1 ;; *) api=$word && break ;; esac
 done
 """
+"""Shell code that sets `api` to the first argument that is neither an option nor an option's value."""
 _API_VARIABLE = re.compile("AWS_ENDPOINT_URL_([A-Z][A-Z0-9_]*+)")
 _OWN_APIS = ("S3", "S3_CONTROL", "SQS", "DYNAMODB", "DYNAMODB_STREAMS", "SCHEDULER")
 _NOTIFICATIONS_APIS = ("SNS", "SES", "SESV2")
@@ -78,21 +79,15 @@ def write_wrappers(folder: Path, endpoint: str, environment: Mapping[str, str], 
     """
     path = environment.get("PATH", os.defpath)
     folder.mkdir(exist_ok=True)
-    if found := shutil.which("aws", path=path):
-        # Without the wrappers on its PATH, a version manager's shim cannot find them in place of the CLI.
-        # A shim also needs the user's HOME, which init scripts do not have.
-        home = shlex.quote(environment.get("HOME", "/"))
-        run = _choose_endpoint(endpoint, environment)
-        if overrides:
-            region = shlex.quote(environment.get("AWS_DEFAULT_REGION", ""))
-            run += _ALWAYS_SIGN + _QUEUE_ARN + _SCRIPT_HOME + _SCRIPT_REGION.format(region=region)
-        run += f"export PATH={shlex.quote(path)} HOME={home}\nexec {shlex.quote(str(Path(found).absolute()))}"
-        option = '--endpoint-url "$endpoint"'
-        always = f'{run} "$@" {option}'
-        programs = {"awslocal": always, "aws": always if overrides else f'{run} {option} "$@"'}
+    cli = shutil.which("aws", path=path)
+    if cli:
+        programs = _wrapper_scripts(cli, endpoint, environment, overrides=overrides)
     else:
-        failure = f"echo {shlex.quote(f'orrery: {_MISSING}')} >&2\nexit 127"
-        programs = dict.fromkeys(("awslocal", "aws") if overrides else ("awslocal",), failure)
+        message = shlex.quote(f"orrery: {_MISSING}")
+        failure = f"echo {message} >&2\nexit 127"
+        programs = {"awslocal": failure}
+        if overrides:
+            programs["aws"] = failure
     for name, text in programs.items():
         (folder / name).write_bytes(os.fsencode(f"#!/bin/sh\n{text}\n"))
         (folder / name).chmod(0o700)
@@ -101,21 +96,41 @@ def write_wrappers(folder: Path, endpoint: str, environment: Mapping[str, str], 
         advice = "set TMPDIR to a directory that is not mounted noexec and has no colon in its path"
         if overrides:
             raise OperatorError(f"{problem}; {advice}")
-        if found:
+        if cli:
             print_error(f"warning: {problem} except by AWS_ENDPOINT_URL; {advice}")
     return f"{folder}{os.pathsep}{path}"
+
+
+def _wrapper_scripts(cli: str, endpoint: str, environment: Mapping[str, str], *, overrides: bool) -> dict[str, str]:
+    """Returns the shell code of `awslocal` and `aws`, which run the AWS CLI at the path `cli`."""
+    code = _choose_endpoint(endpoint, environment)
+    if overrides:
+        region = shlex.quote(environment.get("AWS_DEFAULT_REGION", ""))
+        code += _ALWAYS_SIGN + _QUEUE_ARN + _SCRIPT_HOME + _SCRIPT_REGION.format(region=region)
+    # Without the wrappers on its PATH, a version manager's shim cannot find them in place of the CLI.
+    # A shim also needs the user's HOME, which init scripts do not have.
+    path = shlex.quote(environment.get("PATH", os.defpath))
+    home = shlex.quote(environment.get("HOME", "/"))
+    program = shlex.quote(str(Path(cli).absolute()))
+    code += f"export PATH={path} HOME={home}\nexec {program}"
+    forces_endpoint = f'{code} "$@" --endpoint-url "$endpoint"'
+    defaults_to_endpoint = f'{code} --endpoint-url "$endpoint" "$@"'
+    return {"awslocal": forces_endpoint, "aws": forces_endpoint if overrides else defaults_to_endpoint}
 
 
 def _choose_endpoint(endpoint: str, environment: Mapping[str, str]) -> str:
     """Returns shell code that sets `endpoint` for the API that the arguments name."""
     code = f"endpoint={shlex.quote(endpoint)}\n"
-    own = _OWN_APIS + (_NOTIFICATIONS_APIS if "ORRERY_MAIL_URL" in environment else ())
-    others = [
-        f"case $api in {_command_pattern(found[1])}) endpoint={shlex.quote(url)} ;; esac\n"
-        for name, url in environment.items()
-        if url and (found := _API_VARIABLE.fullmatch(name)) and found[1] not in own
-    ]
-    return "".join([code, _FIND_API, *others]) if others else code
+    served_apis = _OWN_APIS + (_NOTIFICATIONS_APIS if "ORRERY_MAIL_URL" in environment else ())
+    exceptions = []
+    for name, url in environment.items():
+        match = _API_VARIABLE.fullmatch(name)
+        if not url or match is None:
+            continue
+        api = match[1]
+        if api not in served_apis:
+            exceptions.append(f"case $api in {_command_pattern(api)}) endpoint={shlex.quote(url)} ;; esac\n")
+    return "".join([code, _FIND_API, *exceptions]) if exceptions else code
 
 
 def _command_pattern(api: str) -> str:

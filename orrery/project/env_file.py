@@ -21,59 +21,68 @@ def interpolate(text: str, variables: Mapping[str, str], unset: list[str]) -> st
 
     A variable without a value or a default is empty, and its name is appended to `unset`.
     """
-    return _expand(text, 0, variables, unset, 0)[0]
+    expanded, _ = _expand(text, 0, variables, unset, depth=0)
+    return expanded
 
 
-def _expand(text: str, at: int, variables: Mapping[str, str], unset: list[str], depth: int) -> tuple[str, int]:
+def _expand(text: str, position: int, variables: Mapping[str, str], unset: list[str], depth: int) -> tuple[str, int]:
     """Returns the expansion up to the end of the text or of the enclosing `${`, and the position after it."""
     if depth > NESTING_MAX:
         raise ValueError(f"variables are nested more than {NESTING_MAX} levels deep")
     parts: list[str] = []
     length = 0
-    braces = 0
-    while at < len(text):
-        part = text[at]
-        at += 1
-        if part == "}" and depth and not braces:
-            return "".join(parts), at
+    open_braces = 0
+    while position < len(text):
+        part = text[position]
+        position += 1
+        if part == "}" and depth > 0 and open_braces == 0:
+            return "".join(parts), position
         if part == "{":
-            braces += 1
+            open_braces += 1
         elif part == "}":
-            braces -= 1
+            open_braces -= 1
         elif part == "$":
-            if text.startswith("$", at):
-                at += 1
-            elif text.startswith("{", at):
-                part, at = _expand_braces(text, at + 1, variables, unset, depth)
-            elif name := _NAME.match(text, at):
+            if text.startswith("$", position):
+                position += 1
+            elif text.startswith("{", position):
+                part, position = _expand_braces(text, position + 1, variables, unset, depth)
+            elif name := _NAME.match(text, position):
                 part = _look_up(name[0], variables, unset)
-                at = name.end()
+                position = name.end()
         parts.append(part)
         length += len(part)
         if length > EXPANDED_CHARACTERS_MAX:
             raise ValueError(f"a value exceeds {EXPANDED_CHARACTERS_MAX} characters after its variables are expanded")
     if depth:
         raise ValueError("`${` has no closing brace")
-    return "".join(parts), at
+    return "".join(parts), position
 
 
-def _expand_braces(text: str, at: int, variables: Mapping[str, str], unset: list[str], depth: int) -> tuple[str, int]:
-    name = _NAME.match(text, at)
-    if name and text.startswith("}", name.end()):
-        return _look_up(name[0], variables, unset), name.end() + 1
-    operator = name and _OPERATOR.match(text, name.end())
-    if not name or not operator:
+def _expand_braces(
+    text: str, position: int, variables: Mapping[str, str], unset: list[str], depth: int
+) -> tuple[str, int]:
+    """Returns the expansion of the `${...}` whose name starts at `position`, and the position after its end."""
+    name_match = _NAME.match(text, position)
+    if name_match and text.startswith("}", name_match.end()):
+        return _look_up(name_match[0], variables, unset), name_match.end() + 1
+    operator_match = _OPERATOR.match(text, name_match.end()) if name_match else None
+    if not name_match or not operator_match:
         raise ValueError("expected ${NAME} or ${NAME:-default}; write `$$` for a dollar sign")
+    name = name_match[0]
+    operator = operator_match[0]
     unset_in_word: list[str] = []
-    word, at = _expand(text, operator.end(), variables, unset_in_word, depth + 1)
-    value = variables.get(name[0], "")
-    has_value = bool(value) if operator[0].startswith(":") else name[0] in variables
-    if operator[0].endswith("?"):
-        return _look_up(name[0], variables, unset), at
-    if has_value == operator[0].endswith("+"):
+    word, position = _expand(text, operator_match.end(), variables, unset_in_word, depth + 1)
+    if operator.endswith("?"):
+        return _look_up(name, variables, unset), position
+    value = variables.get(name, "")
+    # With a colon, an empty variable counts as unset.
+    has_value = bool(value) if operator.startswith(":") else name in variables
+    # After `+`, the word replaces a value. After `-`, it is the default.
+    uses_word = has_value if operator.endswith("+") else not has_value
+    if uses_word:
         unset += unset_in_word
-        return word, at
-    return value, at
+        return word, position
+    return value, position
 
 
 def _look_up(name: str, variables: Mapping[str, str], unset: list[str]) -> str:
@@ -94,18 +103,23 @@ def parse_env_file(text: str, variables: Mapping[str, str]) -> dict[str, str]:
     A line with only a name takes its value from `variables`.
     """
     text = text.replace("\r\n", "\n") + "\n"
-    found: dict[str, str] = {}
-    known = dict(variables)
-    at = 0
-    while at < len(text):
-        if assignment := _ASSIGNMENT.match(text, at):
-            at = assignment.end()
-            found[assignment["name"]] = _assigned_value(assignment, known)
-            known[assignment["name"]] = variables.get(assignment["name"], found[assignment["name"]])
-        elif (name := text[at : text.index("\n", at)].strip()) in variables:
-            found[name] = variables[name]
-        at = text.index("\n", at) + 1
-    return found
+    assignments: dict[str, str] = {}
+    scope = dict(variables)
+    position = 0
+    while position < len(text):
+        if assignment := _ASSIGNMENT.match(text, position):
+            position = assignment.end()
+            name = assignment["name"]
+            value = _assigned_value(assignment, scope)
+            assignments[name] = value
+            if name not in variables:  # In later references, `variables` take precedence over the file.
+                scope[name] = value
+        else:
+            name = text[position : text.index("\n", position)].strip()
+            if name in variables:
+                assignments[name] = variables[name]
+        position = text.index("\n", position) + 1
+    return assignments
 
 
 def _assigned_value(assignment: re.Match[str], variables: Mapping[str, str]) -> str:

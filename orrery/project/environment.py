@@ -43,7 +43,8 @@ def require_defined_variables(project: Project) -> None:
     """Raises OperatorError if `[env]` needs a variable that neither the project's services nor the caller defines."""
     services = services_with_dependencies(project.services or default_services())
     known = {variable.name for service in services for variable in SERVICES[service].environment}
-    known |= {"AWS_ENDPOINT_URL"} if "AWS_ACCESS_KEY_ID" in known else set()
+    if "AWS_ACCESS_KEY_ID" in known:
+        known.add("AWS_ENDPOINT_URL")
     known |= {
         TOKEN_VARIABLE,
         CONSOLE_VARIABLE,
@@ -54,12 +55,18 @@ def require_defined_variables(project: Project) -> None:
     for name, template in project.env.items():
         for needed in find_references(template):
             if needed not in known:
-                owners = [key for key, spec in SERVICES.items() if any(v.name == needed for v in spec.environment)]
-                advice = f"add {owners[0]} to `services`" if owners else f"write ${{{needed}:-default}} for a default"
-                if needed != name and needed in project.env:
-                    advice = f"move {needed} before it"
+                advice = _advise_on_missing_variable(project, name, needed)
                 raise project.error(("env", name), f"{name} needs {needed}, which is not set; {advice}")
         known.add(name)
+
+
+def _advise_on_missing_variable(project: Project, name: str, needed: str) -> str:
+    if needed != name and needed in project.env:
+        return f"move {needed} before it"
+    for service, spec in SERVICES.items():
+        if any(variable.name == needed for variable in spec.environment):
+            return f"add {service} to `services`"
+    return f"write ${{{needed}:-default}} for a default"
 
 
 def application_variables(
@@ -94,11 +101,14 @@ def project_variables(
             _warn_once(project.describe(("env", name), problem))
         except ValueError as error:
             raise project.error(("env", name), f"{name}: {error}") from error
-    if changes := {name: (value, _checksum(expanded[name])) for name, value in originals.items() if name in expanded}:
+    changes = {name: (value, _checksum(expanded[name])) for name, value in originals.items() if name in expanded}
+    if changes:
         expanded[_CHANGES_VARIABLE] = json.dumps(changes)
     # Some SDKs read only one of the two.
     region = expanded.get("AWS_REGION") or expanded.get("AWS_DEFAULT_REGION")
-    return ({"AWS_REGION": region, "AWS_DEFAULT_REGION": region} if region else {}) | expanded
+    if not region:
+        return expanded
+    return {"AWS_REGION": region, "AWS_DEFAULT_REGION": region} | expanded
 
 
 @cache
@@ -117,9 +127,13 @@ def _inherited_variables(project: Project) -> dict[str, str]:
     with suppress(msgspec.DecodeError, UnicodeError):
         changes = msgspec.json.decode(os.environ.get(_CHANGES_VARIABLE, "{}"), type=dict[str, tuple[str | None, int]])
         for name, (original, checksum) in changes.items():
-            if name in project.env and name in variables and _checksum(variables[name]) == checksum:
+            if name not in project.env or name not in variables:
+                continue
+            is_earlier_result = _checksum(variables[name]) == checksum
+            if is_earlier_result:  # Restores the value from before the entry was applied.
                 del variables[name]
-                variables |= {} if original is None else {name: original}
+                if original is not None:
+                    variables[name] = original
     return variables
 
 
@@ -129,7 +143,9 @@ def _checksum(value: str) -> int:
 
 def omitted_variables(project: Project | None, variables: Mapping[str, str]) -> list[str]:
     """Returns the names in `[env]` and `unset` that `variables` lacks. Inherited values may name another cluster."""
-    return [] if project is None else [name for name in (*project.env, *project.unset) if name not in variables]
+    if project is None:
+        return []
+    return [name for name in (*project.env, *project.unset) if name not in variables]
 
 
 def local_ports(template: str) -> list[int]:
@@ -155,8 +171,10 @@ def _moved_ports(directory: ClusterDirectory, state: ClusterState, project: Proj
     for service in state.services:
         nodes = [node for node in cluster_nodes(state) if node.service.name == service]
         node = node_with_stable_addresses(directory, state, nodes)
-        for port in set(standard_ports(as_in_file, service)) - set(standard_ports(state, service)):
-            moved[port.number] = str(join_address(state.host, node.ports[node.service.port_of_endpoint(port.endpoint)]))
+        unserved = set(standard_ports(as_in_file, service)) - set(standard_ports(state, service))
+        for port in unserved:
+            port_name = node.service.port_of_endpoint(port.endpoint)
+            moved[port.number] = str(join_address(state.host, node.ports[port_name]))
     return moved
 
 
@@ -167,17 +185,23 @@ def command_environment(
 
     With `has_profiles`, the command has the harmless settings of the user's AWS profiles.
     """
-    own = client_variables_with_secrets(directory, state)
-    own |= aws_isolation(scratch, own if has_profiles else {})
-    environment = without_redirections(os.environ, [*state.services, *((project and project.services) or ())])
+    cluster_variables = client_variables_with_secrets(directory, state)
+    cluster_variables |= aws_isolation(scratch, cluster_variables if has_profiles else {})
+    project_services = project.services if project and project.services else []
+    environment = without_redirections(os.environ, [*state.services, *project_services])
     if any(name.lower() in _PROXY_VARIABLES for name in environment):
-        listed = environment.get("no_proxy") or environment.get("NO_PROXY")
-        hosts = ",".join(dict.fromkeys(filter(None, (listed, "localhost", "127.0.0.1", state.host))))
-        environment |= dict.fromkeys(("no_proxy", "NO_PROXY"), "*" if listed == "*" else hosts)
-    added = application_variables(directory, state, project, own)
+        no_proxy = environment.get("no_proxy") or environment.get("NO_PROXY")
+        if no_proxy != "*":
+            hosts = filter(None, (no_proxy, "localhost", "127.0.0.1", state.host))
+            no_proxy = ",".join(dict.fromkeys(hosts))
+        environment["no_proxy"] = no_proxy
+        environment["NO_PROXY"] = no_proxy
+    added = application_variables(directory, state, project, cluster_variables)
     for name in omitted_variables(project, added):
         environment.pop(name, None)
     environment |= added | {"ORRERY_DATA_DIR": str(directory.root)}
-    if "AWS_ENDPOINT_URL" in own:
-        environment["PATH"] = write_wrappers(scratch / "bin", own["AWS_ENDPOINT_URL"], environment, overrides=False)
+    if "AWS_ENDPOINT_URL" in cluster_variables:
+        environment["PATH"] = write_wrappers(
+            scratch / "bin", cluster_variables["AWS_ENDPOINT_URL"], environment, overrides=False
+        )
     return environment

@@ -34,7 +34,7 @@ T = TypeVar("T")
 KEYS = ("services", "profile", "dev", "ports", "unset", "create", "env", "settings")
 CREATE_KEYS = (*KINDS, "commands", "init")
 _MISPLACED_IN_ENV = {*KEYS, *CREATE_KEYS} - {"unset", "roles", "databases", "sns_topics"}
-"""Earlier releases accept variables with these names."""
+"""The keys that are errors in `[env]`. The exceptions are valid variable names in earlier releases."""
 _TYPE_NAMES: dict[type, str] = {str: "a string", bool: "true or false", list: "an array", dict: "a table"}
 _SHOWN_CHARACTERS_MAX = 60
 
@@ -68,8 +68,8 @@ class Project:
     @property
     def has_scripts(self) -> bool:
         """Whether `[create]` runs the project's own code."""
-        databases = (each for each in self.resources.values() if isinstance(each, Database))
-        return bool(self.init or self.commands or any(each.init for each in databases))
+        databases = (resource for resource in self.resources.values() if isinstance(resource, Database))
+        return bool(self.init or self.commands or any(database.init for database in databases))
 
     def describe(self, key: KeyPath, problem: str) -> str:
         """Returns a message about a value, prefixed with the file and the value's line."""
@@ -130,31 +130,36 @@ def unknown_name(kind: str, name: str, known: Collection[str]) -> str:
     return f"there is no {kind} {name[:_SHOWN_CHARACTERS_MAX]!r}; {advice}"
 
 
-def _reject_unknown_keys(project: Project, at: KeyPath, table: Mapping[str, object], known: Collection[str]) -> None:
+def _reject_unknown_keys(
+    project: Project, key_path: KeyPath, table: Mapping[str, object], known: Collection[str]
+) -> None:
     for key in table:
         if key not in known:
             problem = unknown_name("key", key, known)
-            if at and key in KEYS:
+            if key_path and key in KEYS:
                 problem = f"{key} must come before the first [table]"
-            elif not at and key in CREATE_KEYS:
+            elif not key_path and key in CREATE_KEYS:
                 problem = f"{key} belongs in the table [create]"
-            raise project.error((*at, key), problem)
+            raise project.error((*key_path, key), problem)
 
 
-def _require(project: Project, at: KeyPath, value: object, kind: type[T]) -> T:
+def _require(project: Project, key_path: KeyPath, value: object, kind: type[T]) -> T:
     if not isinstance(value, kind):
-        name = next(key for key in reversed(at) if isinstance(key, str))
-        subject = f"each element of {name}" if isinstance(at[-1], int) else name
+        name = next(key for key in reversed(key_path) if isinstance(key, str))
+        subject = f"each element of {name}" if isinstance(key_path[-1], int) else name
         shown = json.dumps(value, default=str, ensure_ascii=False)[:_SHOWN_CHARACTERS_MAX]
-        raise project.error(at, f"{subject} must be {_TYPE_NAMES[kind]}, not {shown}")
+        raise project.error(key_path, f"{subject} must be {_TYPE_NAMES[kind]}, not {shown}")
     return value
 
 
-def _strings(project: Project, at: KeyPath, value: object) -> list[str]:
-    texts = [_require(project, (*at, i), each, str) for i, each in enumerate(_require(project, at, value, list))]
+def _strings(project: Project, key_path: KeyPath, value: object) -> list[str]:
+    items = _require(project, key_path, value, list)
+    texts = [_require(project, (*key_path, index), item, str) for index, item in enumerate(items)]
     for index, text in enumerate(texts):
         if not text.strip() or "\0" in text:
-            raise project.error((*at, index), f"an element of {at[-1]} is empty or contains a null character")
+            raise project.error(
+                (*key_path, index), f"an element of {key_path[-1]} is empty or contains a null character"
+            )
     return texts
 
 
@@ -166,22 +171,23 @@ def _parse_services(project: Project, value: object) -> list[str]:
     for index, name in enumerate(names):
         if name not in known:
             raise project.error(("services", index), unknown_name("service", name, known))
-    return list(dict.fromkeys(map(service_name, layout.parse_services(",".join(names)) or ())))
+    expanded = layout.parse_services(",".join(names)) or ()
+    return list(dict.fromkeys(map(service_name, expanded)))
 
 
 def _parse_ports(project: Project, value: object) -> PortChoice:
     if not isinstance(value, str | dict):
         raise project.error(("ports",), 'ports must be "standard", "auto", or a table such as { redis = 6380 }')
-    at: KeyPath = ("ports",)
+    key_path: KeyPath = ("ports",)
     try:
         if isinstance(value, dict):
-            for name, numbers in value.items():
-                at = ("ports", name)
+            for name, numbers in value.items():  # Each entry is checked alone, so that an error has its line.
+                key_path = ("ports", name)
                 parse_ports({name: numbers})
-        at = ("ports",)
+        key_path = ("ports",)
         return parse_ports(value)
     except ValueError as error:
-        raise project.error(at, f"ports: {error}") from error
+        raise project.error(key_path, f"ports: {error}") from error
 
 
 def _parse_unset(project: Project, value: object) -> list[str]:
@@ -191,105 +197,113 @@ def _parse_unset(project: Project, value: object) -> list[str]:
     return names
 
 
-def _require_variable_name(project: Project, at: KeyPath, name: str) -> None:
+def _require_variable_name(project: Project, key_path: KeyPath, name: str) -> None:
     if not is_variable_name(name):
-        raise project.error(at, f"{name!r} is not a variable name; use letters, digits and underscores")
+        raise project.error(key_path, f"{name!r} is not a variable name; use letters, digits and underscores")
 
 
-def _require_service(project: Project, at: KeyPath, service: str, subject: str) -> None:
+def _require_service(project: Project, key_path: KeyPath, service: str, subject: str) -> None:
     if service not in layout.services_with_dependencies(project.services or default_services()):
-        raise project.error(at, f"{subject} needs the service {service}; add it to `services`")
+        raise project.error(key_path, f"{subject} needs the service {service}; add it to `services`")
 
 
 def _parse_create(project: Project, table: Mapping[str, object]) -> None:
     _reject_unknown_keys(project, ("create",), table, CREATE_KEYS)
     for key, kind in KINDS.items():
         names = set()
-        for index, value in enumerate(_require(project, ("create", key), table.get(key, []), list)):
-            at = ("create", key, index)
-            _require_service(project, at, kind.service, f"create.{key}")
-            resource = project.resources[at] = _parse_resource(project, at, value, kind)
+        values = _require(project, ("create", key), table.get(key, []), list)
+        for index, value in enumerate(values):
+            key_path = ("create", key, index)
+            _require_service(project, key_path, kind.service, f"create.{key}")
+            resource = _parse_resource(project, key_path, value, kind)
+            project.resources[key_path] = resource
             if resource.name in names:
-                raise project.error(at, f"{resource.name!r} appears twice in {key}")
+                raise project.error(key_path, f"{resource.name!r} appears twice in {key}")
             names.add(resource.name)
     project.commands = _strings(project, ("create", "commands"), table.get("commands", []))
     project.init = _strings(project, ("create", "init"), table.get("init", []))
 
 
-def _parse_resource(project: Project, at: KeyPath, value: object, kind: type[Resource]) -> Resource:
-    options = value if isinstance(value, dict) else {"name": _require(project, at, value, str)}
-    _reject_unknown_keys(project, at, options, kind.__struct_fields__)
+def _parse_resource(project: Project, key_path: KeyPath, value: object, kind: type[Resource]) -> Resource:
+    options = value if isinstance(value, dict) else {"name": _require(project, key_path, value, str)}
+    _reject_unknown_keys(project, key_path, options, kind.__struct_fields__)
     subscriptions = options.get("subscriptions")
-    for index, each in enumerate(subscriptions if isinstance(subscriptions, list) else ()):
-        if isinstance(each, dict):
-            _reject_unknown_keys(project, (*at, "subscriptions", index), each, QueueSubscription.__struct_fields__)
+    if isinstance(subscriptions, list):
+        for index, subscription in enumerate(subscriptions):
+            if isinstance(subscription, dict):
+                subscription_path = (*key_path, "subscriptions", index)
+                _reject_unknown_keys(project, subscription_path, subscription, QueueSubscription.__struct_fields__)
     try:
         resource = msgspec.convert(options, kind)
     except msgspec.ValidationError as error:
         problem, _, key = str(error).partition(" - at `$.")
         key = key.removesuffix("`")
-        subject = f"{key} of {'an' if kind is SnsTopic else 'a'} {kind.noun()}" if key else kind.noun()
-        raise project.error((*at, key), f"{subject}: {problem}") from error
+        article = "an" if kind is SnsTopic else "a"
+        subject = f"{key} of {article} {kind.noun()}" if key else kind.noun()
+        raise project.error((*key_path, key), f"{subject}: {problem}") from error
     if isinstance(resource, SnsTopic):
-        _check_subscribed_queues(project, at, resource)
+        _check_subscribed_queues(project, key_path, resource)
     if isinstance(resource, Database):
-        paths = [str(project.path.parent / each) for each in _strings(project, (*at, "init"), resource.init)]
+        paths = [str(project.path.parent / path) for path in _strings(project, (*key_path, "init"), resource.init)]
         return msgspec.structs.replace(resource, init=paths)
     return resource
 
 
-def _check_subscribed_queues(project: Project, at: KeyPath, topic: SnsTopic) -> None:
+def _check_subscribed_queues(project: Project, key_path: KeyPath, topic: SnsTopic) -> None:
     """Requires the queues to be in the file, because SNS accepts a subscription to a queue that does not exist."""
-    queues = {each.name for each in project.resources.values() if isinstance(each, Queue)}
+    queues = {resource.name for resource in project.resources.values() if isinstance(resource, Queue)}
     subscribed = set()
-    for index, each in enumerate(topic.queue_subscriptions):
-        name = each.queue[:_SHOWN_CHARACTERS_MAX]
-        key = (*at, "subscriptions", index)
-        if each.queue not in queues:
-            nearest = "".join(f"; did you mean {near!r}?" for near in get_close_matches(name, queues, n=1))
-            raise project.error(key, f"the subscribed queue {name!r} is not in queues{nearest}")
-        if each.queue in subscribed:
+    for index, subscription in enumerate(topic.queue_subscriptions):
+        name = subscription.queue[:_SHOWN_CHARACTERS_MAX]
+        key = (*key_path, "subscriptions", index)
+        if subscription.queue not in queues:
+            nearest = get_close_matches(name, queues, n=1)
+            advice = f"; did you mean {nearest[0]!r}?" if nearest else ""
+            raise project.error(key, f"the subscribed queue {name!r} is not in queues{advice}")
+        if subscription.queue in subscribed:
             raise project.error(key, f"{name!r} appears twice in subscriptions")
-        subscribed.add(each.queue)
+        subscribed.add(subscription.queue)
 
 
 def validate_resources(project: Project) -> None:
     """Raises OperatorError for a resource that its service would reject. This imports the services' code."""
-    for at, resource in project.resources.items():
+    for key_path, resource in project.resources.items():
         try:
             import_service_module(resource.service, "operations.resources").validate(resource)
         except ValueError as error:
-            raise project.error(at, f"{resource.noun()} {resource.name!r}: {error}") from error
+            raise project.error(key_path, f"{resource.noun()} {resource.name!r}: {error}") from error
 
 
 def _parse_env(project: Project, table: Mapping[str, object]) -> None:
     for name, value in table.items():
-        at = ("env", name)
+        key_path = ("env", name)
         if name in _MISPLACED_IN_ENV or (name in KEYS and isinstance(value, list)):
             place = "before the first [table]" if name in KEYS else "in the table [create]"
-            raise project.error(at, f"{name} belongs {place}, not in [env]")
-        _require_variable_name(project, at, name)
-        text = json.dumps(value) if isinstance(value, int | float) else _require(project, at, value, str)
+            raise project.error(key_path, f"{name} belongs {place}, not in [env]")
+        _require_variable_name(project, key_path, name)
+        text = json.dumps(value) if isinstance(value, int | float) else _require(project, key_path, value, str)
         try:
             find_references(text)
         except ValueError as error:
-            raise project.error(at, f"{name}: {error}") from error
+            raise project.error(key_path, f"{name}: {error}") from error
         project.env[name] = text
 
 
 def _parse_settings(project: Project, table: Mapping[str, Any]) -> None:
-    for at, value in _flatten(table, ("settings",)):
-        name = ".".join(map(str, at[1:]))
+    for key_path, value in _flatten(table, ("settings",)):
+        name = _setting_name(key_path)
         if name in KEYS:
-            raise project.error(at, f"{name} must come before the first [table]")
+            raise project.error(key_path, f"{name} must come before the first [table]")
         text = setting_with_service_name(f"{name}={_setting_text(value)}")
         try:
             parse_settings([text])
         except OperatorError as error:
-            problem = str(error).removeprefix(f"--set {text}: ").removeprefix(f"--set {text.partition('=')[0]}: ")
-            raise project.error(at, f"{name}: {_with_nearest_key(name, problem)}") from error
-        if (service := text.partition(".")[0]) in SERVICES:
-            _require_service(project, at, service, name)
+            setting, _, _ = text.partition("=")  # The error of a secret setting omits the value.
+            problem = str(error).removeprefix(f"--set {text}: ").removeprefix(f"--set {setting}: ")
+            raise project.error(key_path, f"{name}: {_with_nearest_key(name, problem)}") from error
+        service, _, _ = text.partition(".")
+        if service in SERVICES:
+            _require_service(project, key_path, service, name)
         project.settings.append(text)
 
 
@@ -300,23 +314,35 @@ def setting_with_service_name(text: str) -> str:
 
 
 def _with_nearest_key(name: str, problem: str) -> str:
-    known = [key.rpartition(".")[2] for key in problem.partition("known here: ")[2].split(", ")]
-    nearest = [key for part in name.split(".")[1:] for key in get_close_matches(part, known, n=1) if key != part]
-    return f"unknown key; did you mean {nearest[-1]!r}?" if nearest else problem
+    """Returns a suggestion for a misspelled part of `name` if `problem` lists the known keys, or else `problem`."""
+    _, _, listed = problem.partition("known here: ")
+    known = [key.rpartition(".")[2] for key in listed.split(", ")]
+    _, *parts = name.split(".")
+    for part in reversed(parts):
+        nearest = get_close_matches(part, known, n=1)
+        if nearest and nearest[0] != part:
+            return f"unknown key; did you mean {nearest[0]!r}?"
+    return problem
 
 
-def _flatten(table: Mapping[str, Any], at: KeyPath) -> Iterator[tuple[KeyPath, object]]:
+def _setting_name(key_path: KeyPath) -> str:
+    """Returns the dotted name of an entry of `[settings]`, without the name of that table."""
+    return ".".join(map(str, key_path[1:]))
+
+
+def _flatten(table: Mapping[str, Any], key_path: KeyPath) -> Iterator[tuple[KeyPath, object]]:
     """Yields the settings of nested tables. The table of a quoted dotted key is a value, unless it is a section."""
     for key, value in table.items():
-        if isinstance(value, dict) and not _is_setting((*at, key), value):
-            yield from _flatten(value, (*at, key))
+        if isinstance(value, dict) and not _is_setting((*key_path, key), value):
+            yield from _flatten(value, (*key_path, key))
         else:
-            yield (*at, key), value
+            yield (*key_path, key), value
 
 
-def _is_setting(at: KeyPath, value: Mapping[str, object]) -> bool:
+def _is_setting(key_path: KeyPath, value: Mapping[str, object]) -> bool:
+    text = setting_with_service_name(f"{_setting_name(key_path)}={_setting_text(value)}")
     try:
-        parse_settings([setting_with_service_name(f"{'.'.join(map(str, at[1:]))}={_setting_text(value)}")])
+        parse_settings([text])
     except OperatorError:
         return False
     return True
@@ -324,9 +350,9 @@ def _is_setting(at: KeyPath, value: Mapping[str, object]) -> bool:
 
 def _setting_text(value: object) -> str:
     if isinstance(value, dict):
-        return ",".join(f"{key}={_setting_text(each)}" for key, each in value.items())
+        return ",".join(f"{key}={_setting_text(item)}" for key, item in value.items())
     if isinstance(value, list):
-        items = [_setting_text(each) for each in value]
-        needs_quotes = any("," in each or each.endswith(" ") for each in items)
+        items = [_setting_text(item) for item in value]
+        needs_quotes = any("," in item or item.endswith(" ") for item in items)
         return json.dumps(items, ensure_ascii=False) if needs_quotes else ",".join(items)
     return str(value).lower() if isinstance(value, bool) else str(value)

@@ -92,25 +92,49 @@ def copy_init_scripts(project: Project, scratch: Path) -> list[InitScript]:
     """
     entries = find_init_entries(project)
     contents = {key: _list_files(project, key, path) for key, path in entries.items()}
-    shared: dict[Path, Path] = {}
-    for key, path in entries.items():
-        if path.is_dir() and any(name.suffix in SUFFIXES for name in contents[key]):
-            continue
-        for name, file in contents[key].items():
-            target = path.name / name if path.is_dir() else name
-            if shared.setdefault(target, file) != file and (path.is_dir() or not is_script_entry(path)):
-                raise project.error(key, f"init: two data files have the name {target}; rename one")
+    shared = _find_shared_files(project, entries, contents)
     scripts = []
     folders: dict[KeyPath | None, Path] = {}
     for key, path in entries.items():
         files = contents[key]
-        runnable = [name for name in files if (is_script_entry(path) if path.is_file() else name.suffix in SUFFIXES)]
-        if path == Path(LEGACY_FOLDER):
-            runnable = [name for name in runnable if len(name.parts) == 1 and name.suffix == ".sh"]
+        runnable = _find_runnable(path, files)
+        if not runnable:
+            continue
         group = None if path.is_file() else key  # Individually listed scripts share one folder.
-        if runnable and group not in folders:
+        if group not in folders:
             folders[group] = _copy_files(project, key, shared | files, scratch)
-        scripts += [InitScript(folders[group] / name, folders[group], files[name], key) for name in runnable]
+        folder = folders[group]
+        scripts += [InitScript(folder / name, folder, files[name], key) for name in runnable]
+    return scripts
+
+
+def _find_shared_files(
+    project: Project, entries: Mapping[KeyPath, Path], contents: Mapping[KeyPath, Mapping[Path, Path]]
+) -> dict[Path, Path]:
+    """Returns the files to copy next to every script, by their relative paths there. Raises OperatorError."""
+    shared: dict[Path, Path] = {}
+    for key, path in entries.items():
+        is_folder = path.is_dir()
+        if is_folder and any(name.suffix in SUFFIXES for name in contents[key]):
+            continue
+        is_data = is_folder or not is_script_entry(path)
+        for name, file in contents[key].items():
+            target = path.name / name if is_folder else name
+            if target not in shared:
+                shared[target] = file
+            elif is_data and shared[target] != file:
+                raise project.error(key, f"init: two data files have the name {target}; rename one")
+    return shared
+
+
+def _find_runnable(entry: Path, files: Mapping[Path, Path]) -> list[Path]:
+    """Returns the relative paths of the scripts among an entry's `files`."""
+    if entry.is_file():
+        scripts = list(files) if is_script_entry(entry) else []
+    else:
+        scripts = [name for name in files if name.suffix in SUFFIXES]
+    if entry == Path(LEGACY_FOLDER):
+        return [name for name in scripts if len(name.parts) == 1 and name.suffix == ".sh"]
     return scripts
 
 
@@ -137,7 +161,7 @@ def _list_files(project: Project, key: KeyPath, path: Path) -> dict[Path, Path]:
         raise project.error(key, f"init: cannot read {error.filename}: {error.strerror}") from error
     if len(files) > FILES_MAX:
         raise project.error(key, f"init: {path} has more than {FILES_MAX:,} files; name only the scripts' folder")
-    return {each.relative_to(path): each for each in files}
+    return {file.relative_to(path): file for file in files}
 
 
 def _walk(folder: Path) -> Iterator[Path]:
@@ -147,10 +171,13 @@ def _walk(folder: Path) -> Iterator[Path]:
     leads to the application's source would run all of its Python files.
     """
     for parent, directories, files in os.walk(folder, onerror=_raise_unless_missing, followlinks=True):
-        yield from (path for name in sorted(files) if (path := Path(parent, name)).is_file())
+        paths = [Path(parent, name) for name in sorted(files)]
+        yield from filter(Path.is_file, paths)
         directories[:] = sorted(name for name in directories if not name.startswith("..") and name != "lost+found")
-        for link in [path for name in directories if (path := Path(parent, name)).is_symlink()]:
-            if link.parent != folder or link.readlink() != Path("..data", link.name):
+        subdirectories = [Path(parent, name) for name in directories]
+        for link in filter(Path.is_symlink, subdirectories):
+            is_volume_entry = link.parent == folder and link.readlink() == Path("..data", link.name)
+            if not is_volume_entry:
                 print_error(f"warning: init: {link} is a link to a directory, and is skipped")
                 directories.remove(link.name)
 
@@ -182,9 +209,13 @@ def localstack_environment(environment: Mapping[str, str], endpoint: str, scratc
     environment = {name: os.fsdecode(_with_endpoint(os.fsencode(text), endpoint)) for name, text in environment.items()}
     url = urlsplit(endpoint)
     defaults = {"AWS_PAGER": "", "DEFAULT_REGION": environment["AWS_DEFAULT_REGION"]}
-    own = {"LOCALSTACK_HOST": url.netloc, "LOCALSTACK_HOSTNAME": url.hostname or "", "EDGE_PORT": str(url.port or "")}
+    localstack_variables = {
+        "LOCALSTACK_HOST": url.netloc,
+        "LOCALSTACK_HOSTNAME": url.hostname or "",
+        "EDGE_PORT": str(url.port or ""),
+    }
     path = write_wrappers(scratch / "init-bin", endpoint, environment, overrides=True)
-    return {**defaults, **environment, **own, **private, "AWS_ENDPOINT_URL": endpoint, "PATH": path}
+    return {**defaults, **environment, **localstack_variables, **private, "AWS_ENDPOINT_URL": endpoint, "PATH": path}
 
 
 def correct_scripts(scripts: Sequence[InitScript], environment: Mapping[str, str]) -> set[Path]:
@@ -196,7 +227,8 @@ def correct_scripts(scripts: Sequence[InitScript], environment: Mapping[str, str
         pending |= {path for path in files if path.suffix in (*SUFFIXES, ".bash", ".inc")}
         arguments: set[bytes] = set()
         while pending:
-            text = _corrected((path := pending.pop()).read_bytes(), folder, environment)
+            path = pending.pop()
+            text = _corrected(path.read_bytes(), folder, environment)
             path.write_bytes(text)
             corrected.add(path)
             for argument in set(_SOURCED.findall(text)) - arguments:
@@ -208,9 +240,11 @@ def correct_scripts(scripts: Sequence[InitScript], environment: Mapping[str, str
 def _sourced_files(argument: bytes, files: Sequence[Path]) -> set[Path]:
     """Returns the files that an argument names. A variable in place of the name can stand for any `.env` file."""
     words = {os.fsdecode(word) for word in _PATH_SEPARATOR.split(argument)}
-    if (named := {each for each in files if each.name in words}) or b"$" not in argument.rpartition(b"/")[2]:
+    named = {file for file in files if file.name in words}
+    _, _, file_name = argument.rpartition(b"/")
+    if named or b"$" not in file_name:
         return named
-    return {each for each in files if each.name.endswith(".env")}
+    return {file for file in files if file.name.endswith(".env")}
 
 
 def find_localstack_port(
@@ -248,18 +282,27 @@ def script_command(script: InitScript, environment: Mapping[str, str]) -> list[s
     search_path = environment.get("PATH", os.defpath)
     if path.suffix == ".py":
         return [_find_python(environment), "-c", _RUN_PYTHON, str(path)]
-    shebang = os.fsdecode(text.partition(b"\n")[0][2:]).split() if text.startswith(b"#!") else []
+    first_line, _, _ = text.partition(b"\n")
+    shebang = os.fsdecode(first_line.removeprefix(b"#!")).split() if first_line.startswith(b"#!") else []
     if not shebang:
         return [shutil.which("bash", path=search_path) or "/bin/sh", str(path)]
-    interpreter = shebang[0] if Path(shebang[0]).exists() else Path(shebang[0]).name
-    return [interpreter, *shebang[1:], str(path)]
+    interpreter, *arguments = shebang
+    if not Path(interpreter).exists():  # The path is the container's, so the name is looked up on PATH.
+        interpreter = Path(interpreter).name
+    return [interpreter, *arguments, str(path)]
 
 
 def _with_endpoint(text: bytes, endpoint: str) -> bytes:
     """Replaces LocalStack's URLs, except those that already lead to `endpoint`."""
     url = endpoint.encode()
-    text = _LOCALSTACK_URL.sub(lambda old: old[0] if old[0].replace(b"localhost", b"127.0.0.1") == url else url, text)
-    return _LOCALSTACK_PORT.sub(b":%d" % (urlsplit(endpoint).port or 0), text)
+
+    def replace_url(match: re.Match[bytes]) -> bytes:
+        is_endpoint = match[0].replace(b"localhost", b"127.0.0.1") == url
+        return match[0] if is_endpoint else url
+
+    text = _LOCALSTACK_URL.sub(replace_url, text)
+    port = urlsplit(endpoint).port or 0
+    return _LOCALSTACK_PORT.sub(b":%d" % port, text)
 
 
 def _find_python(environment: Mapping[str, str]) -> str:
@@ -267,6 +310,7 @@ def _find_python(environment: Mapping[str, str]) -> str:
     candidates = [shutil.which("python3", path=environment.get("PATH")) or sys.executable, sys.executable]
     probe = "import importlib.util, sys; sys.exit(importlib.util.find_spec('boto3') is None)"
     for python in candidates:
-        if not subprocess.run([python, "-c", probe], env=environment, capture_output=True, check=False).returncode:
+        result = subprocess.run([python, "-c", probe], env=environment, capture_output=True, check=False)
+        if result.returncode == 0:
             return python
     return candidates[0]

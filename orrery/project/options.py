@@ -64,24 +64,29 @@ def combine_options(
         return ClusterOptions(wanted, profile, dev, ports, parse_settings(changes))
     check_project(project)
     wanted = wanted or project.services
-    running = layout.services_with_dependencies([name for name in wanted or default_services() if name in SERVICES])
-    omitted = SERVICES.keys() - running
+    known_services = [name for name in wanted or default_services() if name in SERVICES]
+    omitted = SERVICES.keys() - layout.services_with_dependencies(known_services)
+    applicable = [text for text in project.settings if text.partition(".")[0] not in omitted]
     with chdir(project.path.parent):  # The file's relative paths must not depend on the working directory.
-        merged = parse_settings([text for text in project.settings if text.partition(".")[0] not in omitted])
+        merged = parse_settings(applicable)
     if authenticates and project.dev:
-        for name in (key for values in merged.values() for key in values if key.endswith(_CREDENTIALS)):
-            print_error(f"warning: {name} in {project.path} keeps full access; replace it unless it is a secret")
+        _warn_about_credentials(project, merged)
     for service, values in parse_settings(changes).items():
         merged[service] = merged.get(service, {}) | values
-    if ports and isinstance(ports, dict) and isinstance(project.ports, dict):
+    if dev is None and project.dev is not None:
+        dev = project.dev and not authenticates
+    if ports is None:
+        ports = project.ports
+    elif ports and isinstance(ports, dict) and isinstance(project.ports, dict):
         ports = project.ports | ports
-    return ClusterOptions(
-        wanted,
-        profile or project.profile,
-        dev if dev is not None or project.dev is None else project.dev and not authenticates,
-        project.ports if ports is None else ports,
-        merged,
-    )
+    return ClusterOptions(wanted, profile or project.profile, dev, ports, merged)
+
+
+def _warn_about_credentials(project: Project, settings: Settings) -> None:
+    for values in settings.values():
+        for name in values:
+            if name.endswith(_CREDENTIALS):
+                print_error(f"warning: {name} in {project.path} keeps full access; replace it unless it is a secret")
 
 
 def check_project(project: Project) -> None:

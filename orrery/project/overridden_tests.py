@@ -55,8 +55,10 @@ def describe_overrides(project: Project, variables: Mapping[str, str]) -> str:
     unset = [*project.unset, *files]
     if "DATABASE_URL" in files:
         unset += [name for name in DATABASE_VARIABLES if name not in project.env]
-    remedy = f"write `{to_toml_line('unset', list(dict.fromkeys(unset)))}` at the top of {project.path}"
-    if entries := [name for name in files if name in project.env]:
+    unset_line = to_toml_line("unset", list(dict.fromkeys(unset)))
+    remedy = f"write `{unset_line}` at the top of {project.path}"
+    entries = [name for name in files if name in project.env]
+    if entries:
         remedy += f", and remove {', '.join(entries)} from [env]"
     causes = " and ".join(f"{name} overrides {file}" for name, file in files.items())
     return f"{causes}, so development and tests share one database, and the tests can delete its data; {remedy}"
@@ -64,16 +66,19 @@ def describe_overrides(project: Project, variables: Mapping[str, str]) -> str:
 
 def find_overridden_assignments(root: Path, variables: Mapping[str, str]) -> dict[str, Path]:
     """Returns the variables with which a file of the tests selects other data, each with the file's relative path."""
-    found: dict[str, Path] = {}
+    file_by_variable: dict[str, Path] = {}
     for file, assignments in _read_test_assignments(root, variables):
         for name, value in assignments.items():
             if name in variables and _selects_other_data(name, variables[name], value):
-                found.setdefault(name, file)
-    return found
+                file_by_variable.setdefault(name, file)
+    return file_by_variable
 
 
 def _selects_other_data(name: str, exported: str, for_tests: str) -> bool:
-    """Ignores hosts and logins, which the cluster's values are meant to replace."""
+    """Returns whether the tests' value selects other data than the exported one.
+
+    It ignores hosts and logins, which the cluster's values are meant to replace.
+    """
     if not for_tests:
         return False
     if _PORT_NAME.search(name):
@@ -101,19 +106,19 @@ def _read_test_assignments(root: Path, variables: Mapping[str, str]) -> Iterator
     for file, text in _read_files(root, "phpunit*.xml*"):
         with suppress(ET.ParseError):
             elements = ET.fromstring(text).iterfind("php/env")  # noqa: S314 - the file belongs to the project
-            yield file, {each.get("name", ""): each.get("value", "") for each in elements}
+            yield file, {element.get("name", ""): element.get("value", "") for element in elements}
 
 
 def _find_preferred_urls(root: Path, variables: Mapping[str, str]) -> dict[str, Path]:
-    found: dict[str, Path] = {}
+    file_by_variable: dict[str, Path] = {}
     for name, pattern, evidence in _PREFERRED_URLS:
         url = _DATABASE_URL.fullmatch(variables.get(name, ""))
         if url is None or not url["database"]:
             continue
         for file, text in _read_files(root, pattern):
             if re.search(evidence, text, re.MULTILINE):
-                found.setdefault(name, file)
-    return found
+                file_by_variable.setdefault(name, file)
+    return file_by_variable
 
 
 def _read_files(root: Path, *patterns: str) -> Iterator[tuple[Path, str]]:

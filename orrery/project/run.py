@@ -122,7 +122,8 @@ def _run_command(
     while (code := process.poll()) is None:
         number, is_from_terminal = _wait_for_signal(awaited)
         # The terminal has also signalled the command, and many programs skip their cleanup after a second Ctrl-C.
-        if number != signal.SIGCHLD and not (is_from_terminal and number in _KEYBOARD_SIGNALS):
+        is_already_delivered = is_from_terminal and number in _KEYBOARD_SIGNALS
+        if number != signal.SIGCHLD and not is_already_delivered:
             process.send_signal(number)
         if number == signal.SIGINT and replay is not None:
             replay.on_interrupt()
@@ -147,7 +148,8 @@ def _start_command(
     except OSError as error:
         if error.errno != errno.ENOEXEC:
             raise
-        with Path(shutil.which(argv[0], path=environment.get("PATH")) or argv[0]).open("rb") as script:
+        path = shutil.which(argv[0], path=environment.get("PATH")) or argv[0]
+        with Path(path).open("rb") as script:
             if b"\0" in script.readline(256):  # It is a program for another machine.
                 raise
         return start(["/bin/sh", script.name, *argv[1:]])

@@ -44,6 +44,7 @@ POLL_S = 0.05
 ERROR_LINES_MAX = 8
 PROGRESS_S = 30.0
 """Seconds between the messages about a step that is still running."""
+_STDERR_DESCRIPTOR = 2
 _MARKER = "_ORRERY_SEED"
 """A variable that identifies the descendants of the steps. Nodes would read `ORRERY_*` as a setting."""
 
@@ -68,7 +69,7 @@ def create_resources(
     restored: Collection[str] = (),
 ) -> None:
     """Creates the resources and runs their init files, except for the services that a template has `restored`."""
-    resources = {key: each for key, each in project.resources.items() if each.service not in restored}
+    resources = {key: resource for key, resource in project.resources.items() if resource.service not in restored}
     if resources:
         asyncio.run(_create_resources(directory, state, project, resources))
     for key, resource in resources.items():
@@ -81,7 +82,8 @@ def run_seed_steps(
     directory: ClusterDirectory, state: ClusterState, project: Project, on_wait: Callable[[], None]
 ) -> None:
     """Runs the init scripts and commands that are left. The resources must exist."""
-    if load_record(directory).seeded is not None:
+    has_pending_steps = load_record(directory).seeded is not None
+    if has_pending_steps:
         with _seeder(directory, state, project, on_wait) as seeder:
             seeder.run()
     directory.init_marker.unlink(missing_ok=True)
@@ -106,7 +108,8 @@ def _seeder(
 def _scratch_directory() -> Iterator[Path]:
     """Yields a temporary directory. A step's background job may still write to it, or another user may own a part."""
     # The path is inserted into scripts, where a space would split it into two arguments.
-    parent = None if shlex.quote(tempfile.gettempdir()) == tempfile.gettempdir() else "/tmp"  # noqa: S108
+    needs_quotes = shlex.quote(tempfile.gettempdir()) != tempfile.gettempdir()
+    parent = "/tmp" if needs_quotes else None  # noqa: S108
     scratch = tempfile.TemporaryDirectory(prefix="orrery-seed-", dir=parent, ignore_cleanup_errors=True)
     try:
         yield Path(scratch.name)
@@ -121,8 +124,10 @@ async def _create_resources(
     variables = client_variables_with_secrets(directory, state)
     # A resource belongs to the region in which it is created, so it must be the application's.
     has_region = "AWS_REGION" in project.env or "AWS_DEFAULT_REGION" in project.env
-    if has_region and (region := project_variables(directory, state, project, variables).get("AWS_REGION")):
-        variables["AWS_REGION"] = region
+    if has_region:
+        region = project_variables(directory, state, project, variables).get("AWS_REGION")
+        if region:
+            variables["AWS_REGION"] = region
     for service, entries in groupby(resources.items(), lambda entry: entry[1].service):
         if service not in state.services:
             print_error(f"warning: the cluster has no {service}, so its part of [create] is skipped")
@@ -167,6 +172,7 @@ class _Seeder:
         self._project = project
         self._on_wait = on_wait
         self._record = load_record(directory)
+        """The cluster's record. Its `seeded` lists the steps that have succeeded, and is None once all have."""
         self._earlier = list(self._record.seeded or ())
         """The steps that succeeded at an earlier start and have not been skipped yet. A command can appear twice."""
 
@@ -205,8 +211,8 @@ class _Seeder:
         corrected = correct_scripts(scripts, environment)
         if server := describe_other_server(self._directory, host, AWS_PORT):
             variables = {name: environment[name] for name in self._project.env if name in environment}
-            if place := find_localstack_port(scripts, corrected, variables):
-                problem = f"{server}, and {place} has that number, so the init scripts could reach that server"
+            if source := find_localstack_port(scripts, corrected, variables):
+                problem = f"{server}, and {source} has that number, so the init scripts could reach that server"
                 advice = "stop it, or use $EDGE_PORT in place of the number"
                 raise OperatorError(self._project.describe(scripts[0].key, f"init: {problem}; {advice}"))
         for script in scripts:
@@ -223,7 +229,8 @@ class _Seeder:
         if name in self._earlier:
             self._earlier.remove(name)
             return ""
-        if problem := self._execute(Step(name, command, environment, directory), 2):
+        step = Step(name, command, environment, directory)
+        if problem := self._execute(step, _STDERR_DESCRIPTOR):
             return problem
         self._record.seeded = [*(self._record.seeded or ()), name]
         save_record(self._directory, self._record)
@@ -237,7 +244,8 @@ class _Seeder:
             errors.seek(0)
             lines = errors.read().decode(errors="replace").splitlines()
         quoted = lines[-ERROR_LINES_MAX:] if problem else []
-        sys.stderr.writelines(f"{line}\n" for line in lines[: len(lines) - len(quoted)])
+        printed = lines[: len(lines) - len(quoted)]
+        sys.stderr.writelines(f"{line}\n" for line in printed)
         return "\n".join([problem, *quoted])
 
     def _execute(self, step: Step, errors: int) -> str:
@@ -246,7 +254,12 @@ class _Seeder:
         print(f"Running {name}", file=sys.stderr, flush=True)
         try:
             process = subprocess.Popen(
-                command, env=environment, cwd=directory, stdin=subprocess.DEVNULL, stdout=2, stderr=errors
+                command,
+                env=environment,
+                cwd=directory,
+                stdin=subprocess.DEVNULL,
+                stdout=_STDERR_DESCRIPTOR,
+                stderr=errors,
             )
         except OSError as error:
             return f"cannot run {name}: {command[0]}: {error.strerror}"
@@ -254,8 +267,11 @@ class _Seeder:
             return f"cannot run {name}: it cannot be encoded as {error.encoding}"
         except ValueError:
             return f"cannot run {name}: its shebang line contains a null character"
-        if code := self._wait(name, process):
-            return f"`{name}` " + (f"exited with code {code}" if code > 0 else f"was ended by signal {-code}")
+        code = self._wait(name, process)
+        if code > 0:
+            return f"`{name}` exited with code {code}"
+        if code < 0:
+            return f"`{name}` was ended by signal {-code}"
         return ""
 
     def _wait(self, name: str, process: "subprocess.Popen[bytes]") -> int:
@@ -266,7 +282,8 @@ class _Seeder:
                 with suppress(subprocess.TimeoutExpired):
                     return process.wait(POLL_S)
                 self._on_wait()
-                if (elapsed_s := time.monotonic() - start_s) >= next_report_s:
+                elapsed_s = time.monotonic() - start_s
+                if elapsed_s >= next_report_s:
                     print(f"Still running {name} after {elapsed_s:.0f} s", file=sys.stderr, flush=True)
                     next_report_s = elapsed_s + PROGRESS_S
         finally:
