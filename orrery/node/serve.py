@@ -69,32 +69,33 @@ def serve_all(
     If one service fails, all of them stop. If `cluster_dir` is deleted or moved, the process exits at once.
     """
     try:
-        bounded = LogFile(log_file) if log_file is not None else None
-        parts = [load_service(service, file, environment, insecure=insecure) for service, file in wanted]
-        name, _ = wanted[0]
-        first = parts[0][1]
-        configure_logs(name, first.node, level=first.log.level.upper())
+        rotated_log = LogFile(log_file) if log_file is not None else None
+        loaded = [load_service(service, file, environment, insecure=insecure) for service, file in wanted]
+        first_service, _ = wanted[0]
+        _, first_config = loaded[0]
+        configure_logs(first_service, first_config.node, level=first_config.log.level.upper())
     except (OSError, ValueError) as error:
         print(f"orrery serve: {error}", file=sys.stderr)
         return EXIT_USAGE
 
     async def run(stop: StopSignal) -> None:
-        if bounded is not None:
-            bounded.start()
+        if rotated_log is not None:
+            rotated_log.start()
         watch = None if cluster_dir is None else asyncio.create_task(exit_if_replaced(cluster_dir / "data", stop))
         try:
-            if len(parts) == 1:
-                await run_service(*parts[0], stop)
+            if len(loaded) == 1:
+                kind, config = loaded[0]
+                await run_service(kind, config, stop)
                 return
             colocation = StartupCoordinator(service_needs([name for name, _ in wanted]), stop)
             async with asyncio.TaskGroup() as group:
-                for kind, config in parts:
+                for kind, config in loaded:
                     group.create_task(run_colocated(kind, config, stop, colocation), name=config.node)
         finally:
             if watch is not None:
                 watch.cancel()
-            if bounded is not None:
-                bounded.stop()
+            if rotated_log is not None:
+                rotated_log.stop()
 
     return run_process(run, STOP_S_MAX)
 
@@ -115,7 +116,10 @@ async def exit_if_replaced(directory: Path, stop: StopSignal) -> None:
             # A stop request ends the wait, so that a check precedes the flush.
             with suppress(TimeoutError):
                 async with asyncio.timeout(DIRECTORY_POLL_S):
-                    await (asyncio.sleep(DIRECTORY_POLL_S) if stop.is_set else stop.wait())
+                    if stop.is_set:
+                        await asyncio.sleep(DIRECTORY_POLL_S)
+                    else:
+                        await stop.wait()
         os._exit(1)
     finally:
         os.close(descriptor)
@@ -146,7 +150,8 @@ def load_service(
     require_installed(spec, is_alone=True)
     config = resolve_value_files(read_config(service, file, environment))
     if spec.runs_external_server:
-        require_installed(spec, is_alone=len(getattr(config, spec.name).members) <= 1)
+        members = getattr(config, spec.name).members
+        require_installed(spec, is_alone=len(members) <= 1)
     if not insecure and config.tls.client_certificates != "required":
         _require_loopback(config)
     return service_class(spec), config
@@ -169,7 +174,7 @@ def _parse_config(service: str, text: str | None, file: str, variables: frozense
 
 def _require_loopback(config: ServiceConfig) -> None:
     """Rejects a listen address that other machines can reach, because clients are not authenticated."""
-    if any(each.host and not is_loopback(each.host) for each in config.shared_addresses):
+    if any(address.host and not is_loopback(address.host) for address in config.shared_addresses):
         raise _InvalidStartupConfig("shared_ports can be reached from other machines; add --insecure if intended")
     for key, _, value in iter_values(config):
         if not key.endswith((".listen", "_listen")):
