@@ -32,11 +32,16 @@ class ShardStatus:
         return bool(self.moving_to or self.moving_from)
 
     def needed_without(self, node: str, down: Collection[str]) -> list[str]:
-        """Returns the unavailable nodes for lack of which the shard would lose its majority if `node` stopped."""
+        """Returns the shard's unavailable nodes if stopping `node` would end its majority, or else an empty list.
+
+        It checks the current voters, and those after the move in progress.
+        """
         after_move = {*self.nodes, self.moving_to} - {"", *self.moving_from}
         for voters in (set(self.nodes), after_move):
             absent = voters & {*self.unavailable, *down}
-            if node in voters - absent and 2 * len(absent) < len(voters) <= 2 * (len(absent) + 1):
+            available = voters - absent
+            quorum = len(voters) // 2 + 1
+            if node in available and len(available) == quorum:
                 return sorted(absent)
         return []
 
@@ -72,7 +77,8 @@ class PlacementStatus:
         shards = []
         for shard in self.shards:
             unavailable = [node for node in shard.nodes if node in shard.unavailable or node not in live]
-            missing = max(shard.missing, wanted - len(shard.nodes) + len(unavailable))
+            available_count = len(shard.nodes) - len(unavailable)
+            missing = max(shard.missing, wanted - available_count)
             leader = shard.leader if shard.leader in live else ""
             shards.append(replace(shard, unavailable=unavailable, missing=missing, leader=leader))
         return replace(self, shards=shards)
@@ -98,8 +104,8 @@ class PlacementStatus:
         loads = []
         for node, zone in sorted(self.zones.items()):
             held = [shard for shard in self.shards if node in shard.nodes]
-            leaders = sum(each.leader == node for each in held)
-            size_bytes = sum(each.size_bytes for each in held)
+            leaders = sum(shard.leader == node for shard in held)
+            size_bytes = sum(shard.size_bytes for shard in held)
             arriving = sum(shard.moving_to == node for shard in self.shards)
             leaving = sum(node in shard.moving_from for shard in held)
             loads.append(NodeLoad(node, zone, len(held), leaders, size_bytes, arriving, leaving))
@@ -122,7 +128,10 @@ def newest_placement(reports: Iterable[PlacementStatus | TableCopy | None]) -> P
             return report
         if report is not None:
             copies.append(report)
-    return replace(max(copies, key=lambda each: each.version).placement, is_current=False) if copies else None
+    if not copies:
+        return None
+    newest = max(copies, key=lambda copy: copy.version)
+    return replace(newest.placement, is_current=False)
 
 
 def placement_rows(placement: PlacementStatus) -> list[tuple[str, ...]]:
@@ -144,7 +153,8 @@ def unavailable_message(service: str, placement: PlacementStatus) -> str:
     """Returns the warning that names the shards that reject requests, or an empty string."""
     if not placement.shards:
         return f"{service} rejects requests: no node that responds can read the placement of its shards."
-    if lost := [shard for shard in placement.shards if not shard.has_majority]:
+    lost = [shard for shard in placement.shards if not shard.has_majority]
+    if lost:
         nodes = ", ".join(sorted({node for shard in lost for node in shard.unavailable}))
         shards = _name_shards(lost, placement)
         return f"{service} has no majority in {shards}; unavailable: {nodes}. Requests for their data fail."
@@ -155,7 +165,8 @@ def unavailable_message(service: str, placement: PlacementStatus) -> str:
 
 def missing_message(service: str, placement: PlacementStatus) -> str:
     """Returns the warning about missing replicas, or an empty string."""
-    if not (degraded := [shard for shard in placement.shards if shard.missing]):
+    degraded = [shard for shard in placement.shards if shard.missing]
+    if not degraded:
         return ""
     nodes = ", ".join(sorted({node for shard in degraded for node in shard.unavailable}))
     cause = f"; down or catching up: {nodes}" if nodes else ""
@@ -186,4 +197,6 @@ def move_messages(service: str, placement: PlacementStatus) -> list[str]:
 
 def _name_shards(shards: list[ShardStatus], placement: PlacementStatus) -> str:
     groups = ", ".join(str(shard.group) for shard in shards[:LISTED_MAX])
-    return f"{len(shards)} of {len(placement.shards)} shards ({groups}{', ...' if shards[LISTED_MAX:] else ''})"
+    if len(shards) > LISTED_MAX:
+        groups += ", ..."
+    return f"{len(shards)} of {len(placement.shards)} shards ({groups})"

@@ -38,9 +38,10 @@ class RegisteredNode(Node):
 
 def parse_addresses(text: str) -> list[Address]:
     """Parses comma-separated `host:port` addresses. Raises OperatorError."""
-    addresses = [Address(each.strip()) for each in text.split(",")]
+    addresses = [Address(part.strip()) for part in text.split(",")]
     for address in addresses:
-        if not address.host or not address.rpartition(":")[2].isdecimal() or address.port >= 1 << 16:
+        _, _, port_text = address.rpartition(":")
+        if not address.host or not port_text.isdecimal() or address.port > 65_535:
             raise OperatorError(f"{address!r} is not of the form host:port", code=2)
     return addresses
 
@@ -72,8 +73,8 @@ class RegistryDiscovery:
         for spec in SERVICES.values():
             entries = self._get(f"/v1/health/service/{spec.name}")
             try:
-                own = [each["Service"] for each in entries if _is_process(spec, each)]
-                nodes += sort_nodes([self._to_node(spec, instance) for instance in own])
+                instances = [entry["Service"] for entry in entries if _is_process(spec, entry)]
+                nodes += sort_nodes([self._to_node(spec, instance) for instance in instances])
             except (LookupError, TypeError, ValueError) as error:
                 raise OperatorError(f"{self.addresses[0]} does not respond like a registry: {error!r}") from error
         if not nodes:
@@ -108,7 +109,8 @@ class RegistryDiscovery:
                 problems.append(f"{address}: status {response.status}")
             except (Unreachable, ValueError) as error:
                 problems.append(f"{address}: {error}")
-            self.addresses.append(self.addresses.pop(0))
+            failed = self.addresses.pop(0)
+            self.addresses.append(failed)
         hint = "" if self.certificate else f". If it uses TLS, set {', '.join(CERTIFICATE_VARIABLES)}"
         raise OperatorError(f"no registry responds: {'; '.join(problems)}{hint}")
 
@@ -120,14 +122,18 @@ class RegistryDiscovery:
         required_ports = ("admin", PEER) if spec.has_members else ("admin",)
         for name in required_ports:
             # Releases up to 0.3 register no peer port. Assume the layout of containers or of `orrery up`.
-            wanted = spec.ports[name]
-            ports.setdefault(name, wanted.standard if port == spec.standard_port else port + wanted.offset)
+            port_spec = spec.ports[name]
+            assumed_port = port_spec.standard if port == spec.standard_port else port + port_spec.offset
+            ports.setdefault(name, assumed_port)
+        certificate_dir = ""
+        if self.certificate:
+            certificate_dir = os.path.dirname(os.path.abspath(self.certificate.ca))  # noqa: PTH100, PTH120
         return RegisteredNode(
             str(instance["ID"]),
             spec,
             host,
             ports,
-            certificates=os.path.dirname(os.path.abspath(self.certificate.ca)) if self.certificate else "",  # noqa: PTH100, PTH120
+            certificates=certificate_dir,
             peer_host=addresses[PEER].host if PEER in addresses else host,
             certificate=self.certificate,
         )

@@ -115,42 +115,45 @@ class StatusReport:
 def collect_status(directory: ClusterDirectory, state: ClusterState) -> StatusReport:
     """Queries all processes and the registry concurrently."""
     nodes = cluster_nodes(state)
-    living = [
+    responsive = [
         name
         for name, node in state.nodes.items()
         if node.pid is not None and is_alive(node.pid, node.start) and not is_process_suspended(node.pid)
     ]
     with ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX) as pool:
-        asked = pool.submit(fetch_registry_health, nodes, living)
-        rows = with_placement(list(pool.map(lambda node: _status_row(directory, state, node), nodes)))
-        return with_health_and_quorum(rows, asked.result())
+        pending_health = pool.submit(fetch_registry_health, nodes, responsive)
+        reports = list(pool.map(lambda node: _status_row(directory, state, node), nodes))
+        return with_health_and_quorum(with_placement(reports), pending_health.result())
 
 
 def with_placement(reports: Sequence[tuple[StatusRow, ProcessInfo]]) -> list[StatusRow]:
     """Returns the rows, each with the placement of its service."""
-    placements = {
-        service: placement_of({row.node: info for row, info in reports if row.service == service})
-        for service in {row.service for row, _ in reports}
-    }
+    infos_by_service: dict[str, dict[str, ProcessInfo]] = {}
+    for row, info in reports:
+        infos_by_service.setdefault(row.service, {})[row.node] = info
+    placements = {service: placement_of(infos) for service, infos in infos_by_service.items()}
     return [replace(row, placement=placements[row.service]) for row, _ in reports]
 
 
 def placement_of(infos: dict[str, ProcessInfo]) -> PlacementStatus | None:
     """Returns the placement of a service's shards, given the information of its nodes by name."""
     placement = newest_placement(info.placement or info.placement_table for info in infos.values())
-    return placement and placement.with_live_nodes({node for node, info in infos.items() if info.pid is not None})
+    if placement is None:
+        return None
+    live_nodes = {node for node, info in infos.items() if info.pid is not None}
+    return placement.with_live_nodes(live_nodes)
 
 
 def fetch_placement(nodes: Sequence[Node]) -> PlacementStatus | None:
     """Asks some nodes of one service for the placement of its shards. The other nodes count as unavailable."""
     with ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX) as pool:
-        return placement_of(dict(zip((node.name for node in nodes), pool.map(fetch_process_info, nodes), strict=True)))
+        infos = pool.map(fetch_process_info, nodes)
+        return placement_of({node.name: info for node, info in zip(nodes, infos, strict=True)})
 
 
 def with_health_and_quorum(rows: list[StatusRow], registry: RegistryHealth) -> StatusReport:
     """Adds the registry's health status and each service's quorum and replica status to the rows."""
-    replicas = {service: _service_replicas(service, rows) for service in {row.service for row in rows}}
-    rows = [replace(row, replicas=replicas[row.service][0], missing_replicas=replicas[row.service][1]) for row in rows]
+    rows = _with_service_replicas(rows)
     majorities = {row.service: _has_majority(row.service, rows) for row in rows if SERVICES[row.service].has_members}
     age_s = round(registry.age_s, 1)
     rows = [
@@ -165,35 +168,46 @@ def with_health_and_quorum(rows: list[StatusRow], registry: RegistryHealth) -> S
     return StatusReport(rows, registry)
 
 
+def _with_service_replicas(rows: list[StatusRow]) -> list[StatusRow]:
+    """Returns the rows with the replicas of their service, in place of those that each process has reported."""
+    services = {row.service for row in rows}
+    replicas_by_service = {service: _service_replicas(service, rows) for service in services}
+    updated = []
+    for row in rows:
+        replicas, missing = replicas_by_service[row.service]
+        updated.append(replace(row, replicas=replicas, missing_replicas=missing))
+    return updated
+
+
 def _status_row(directory: ClusterDirectory, state: ClusterState, node: Node) -> tuple[StatusRow, ProcessInfo]:
-    known = state.nodes[node.name]
-    alive = is_alive(known.pid, known.start)
-    paused = alive and known.pid is not None and is_process_suspended(known.pid)
+    node_state = state.nodes[node.name]
+    alive = is_alive(node_state.pid, node_state.start)
+    paused = alive and node_state.pid is not None and is_process_suspended(node_state.pid)
     problem = ""
     info = ProcessInfo()
     if paused:
         # A request to a paused process would only time out.
-        shown = "unready"
+        process_state = "unready"
         problem = f"it is paused; `orrery resume {node.name}` resumes it"
     elif alive:
         problem = unready_reason(node) or ""
-        shown = "unready" if problem else "running"
+        process_state = "unready" if problem else "running"
         info = fetch_process_info(node)
     else:
-        shown = "crashed" if known.desired == "running" else known.desired
-        if shown == "crashed":
-            problem = find_exit_cause(
-                directory.log_path(state.colocated_nodes(node.name)[0]), known.started_wall_s
-            ) or ("its log shows no error; it may have been killed by a user or for lack of memory")
+        process_state = "crashed" if node_state.desired == "running" else node_state.desired
+        if process_state == "crashed":
+            log = directory.log_path(state.colocated_nodes(node.name)[0])
+            cause = find_exit_cause(log, node_state.started_wall_s)
+            problem = cause or "its log shows no error; it may have been killed by a user or for lack of memory"
     row = StatusRow(
-        service=known.service,
+        service=node_state.service,
         node=node.name,
-        pid=known.pid if alive else None,
-        state=shown,
+        pid=node_state.pid if alive else None,
+        state=process_state,
         role=info.role,
         endpoints=dict(node.endpoints),
         data_dir=str(directory.data_path(node.name)),
-        uptime_s=round(max(0.0, time.time() - known.started_wall_s), 1) if alive else 0.0,
+        uptime_s=round(max(0.0, time.time() - node_state.started_wall_s), 1) if alive else 0.0,
         problem=problem,
         notices=info.notices,
         replicas=info.replicas,
@@ -207,7 +221,8 @@ def _status_row(directory: ClusterDirectory, state: ClusterState, node: Node) ->
 def _has_majority(service: str, rows: list[StatusRow]) -> bool:
     placement = _service_placement(service, rows)
     has_leader = any(row.role == "leader" for row in rows if row.service == service)
-    return has_quorum(service, rows) and has_leader and not (placement and placement.leaderless)
+    has_leaderless_shard = placement is not None and bool(placement.leaderless)
+    return has_quorum(service, rows) and has_leader and not has_leaderless_shard
 
 
 def _service_placement(service: str, rows: list[StatusRow]) -> PlacementStatus | None:
@@ -228,7 +243,8 @@ def _service_replicas(service: str, rows: list[StatusRow]) -> tuple[list[str], l
 
 def _replica_roles(service: str, rows: list[StatusRow]) -> list[str]:
     """Returns the roles of a service's nodes, except those that hold no replica."""
-    return [row.role for row in rows if row.service == service and (row.node in row.replicas or not row.replicas)]
+    service_rows = [row for row in rows if row.service == service]
+    return [row.role for row in service_rows if not row.replicas or row.node in row.replicas]
 
 
 def _count_participating_members(roles: list[str]) -> int:
@@ -250,36 +266,17 @@ def format_status(report: StatusReport) -> str:
     """Formats the report: the table, the problems, and the source of the health column."""
     placements = {row.service: row.placement for row in report.rows if row.placement is not None}
     parts = [_format_table(report.rows)]
-    if cells := [cell for placement in placements.values() for cell in placement_rows(placement)]:
+    cells = [cell for placement in placements.values() for cell in placement_rows(placement)]
+    if cells:
         parts.append(format_table(("NODE", "ZONE", "REPLICAS", "LEADERS", "SIZE", "MOVES"), cells, sys.stdout))
-    troubles = [f"{row.node} {row.state}: {row.problem}" for row in report.rows if row.problem]
-    troubles += [f"{row.node}: {notice}" for row in report.rows for notice in row.notices if notice != RULES_NOTICE]
-    if nodes := report.nodes_with_fault_rules:
-        troubles.append(f"Fault rules are active on {', '.join(nodes)}; `orrery fault clear` removes them.")
-    services = {row.service: row.majority for row in report.rows if row.state != "stopped"}
-    troubles += [_no_majority_message(name, report.rows) for name, majority in services.items() if majority is False]
-    degraded = {row.service: row for row in report.rows if row.missing_replicas}
-    troubles += [missing_replicas_message(row, report.rows) for row in degraded.values()]
-    for service, placement in placements.items():
-        troubles += filter(None, [missing_message(service, placement), *move_messages(service, placement)])
-    troubles += [
-        f"{row.node} does not reach {', '.join(row.faults.cut_to)}; `orrery heal` restores the links"
-        for row in report.rows
-        if row.faults.cut_to
-    ]
-    troubles += [
-        f"{row.node} has pending settings ({', '.join(f'{k}={v}' for k, v in row.pending_settings.items())}); "
-        f"`orrery restart {row.node}` applies them"
-        for row in report.rows
-        if row.pending_settings
-    ]
-    if troubles:
-        parts.append(escape_unprintable("\n".join(troubles), MULTILINE_WHITESPACE))
+    problems = _list_problems(report, placements)
+    if problems:
+        parts.append(escape_unprintable("\n".join(problems), MULTILINE_WHITESPACE))
     registry = report.registry
     if registry.age_s:
-        heard = datetime.fromtimestamp(time.time() - registry.age_s, UTC)
+        last_contact = datetime.fromtimestamp(time.time() - registry.age_s, UTC)
         parts.append(
-            f"HEALTH is stale: the registry at {registry.source} last reached kv at {heard:%H:%M:%S} UTC, "
+            f"HEALTH is stale: the registry at {registry.source} last reached kv at {last_contact:%H:%M:%S} UTC, "
             f"{format_elapsed(registry.age_s)} ago."
         )
     elif registry.source:
@@ -287,6 +284,32 @@ def format_status(report: StatusReport) -> str:
     elif registry.problem:
         parts.append(f"The registry does not respond ({registry.problem}): the status comes from the processes.")
     return "\n\n".join(parts)
+
+
+def _list_problems(report: StatusReport, placements: dict[str, PlacementStatus]) -> list[str]:
+    rows = report.rows
+    problems = [f"{row.node} {row.state}: {row.problem}" for row in rows if row.problem]
+    for row in rows:
+        problems += [f"{row.node}: {notice}" for notice in row.notices if notice != RULES_NOTICE]
+    if nodes := report.nodes_with_fault_rules:
+        problems.append(f"Fault rules are active on {', '.join(nodes)}; `orrery fault clear` removes them.")
+    majorities = {row.service: row.majority for row in rows if row.state != "stopped"}
+    problems += [_no_majority_message(service, rows) for service, majority in majorities.items() if majority is False]
+    degraded = {row.service: row for row in rows if row.missing_replicas}
+    problems += [missing_replicas_message(row, rows) for row in degraded.values()]
+    for service, placement in placements.items():
+        if message := missing_message(service, placement):
+            problems.append(message)
+        problems += move_messages(service, placement)
+    for row in rows:
+        if row.faults.cut_to:
+            targets = ", ".join(row.faults.cut_to)
+            problems.append(f"{row.node} does not reach {targets}; `orrery heal` restores the links")
+    for row in rows:
+        if row.pending_settings:
+            settings = ", ".join(f"{key}={value}" for key, value in row.pending_settings.items())
+            problems.append(f"{row.node} has pending settings ({settings}); `orrery restart {row.node}` applies them")
+    return problems
 
 
 def has_quorum(service: str, rows: list[StatusRow]) -> bool:
@@ -305,28 +328,30 @@ def _has_unplaced_quorum(service: str, rows: list[StatusRow]) -> bool:
 
 def _no_majority_message(service: str, rows: list[StatusRow]) -> str:
     roles = _replica_roles(service, rows)
-    there = _count_participating_members(roles)
+    available = _count_participating_members(roles)
     needed = len(roles) // 2 + 1
     if _has_unplaced_quorum(service, rows):
         placement = _service_placement(service, rows)
-        if placement is not None and (message := unavailable_message(service, placement)):
+        message = "" if placement is None else unavailable_message(service, placement)
+        if message:
             return message
         return f"{service} has no leader now and rejects writes: its members are electing one or are partitioned."
-    follows = ", and the registry receives no updates" if service == "kv" else ""
+    registry_note = ", and the registry receives no updates" if service == "kv" else ""
     return (
-        f"{service} has no majority: {there} of {len(roles)} members are available, {needed} required. "
-        f"It rejects writes{follows}."
+        f"{service} has no majority: {available} of {len(roles)} members are available, {needed} required. "
+        f"It rejects writes{registry_note}."
     )
 
 
 def missing_replicas_message(row: StatusRow, rows: list[StatusRow]) -> str:
     """Returns the warning that names the missing replicas of a row's service, and the state of each."""
-    states = {each.node: "not voting yet" if each.state == "running" else each.state for each in rows}
+    states = {other.node: "not voting yet" if other.state == "running" else other.state for other in rows}
     missing = ", ".join(f"{node} ({states.get(node, 'removed')})" for node in row.missing_replicas)
     available = len(row.replicas) - len(row.missing_replicas)
     replicas = "replicas" if row.placement is None else "replicas of its catalog"
     message = f"{row.service} has {available} of {len(row.replicas)} {replicas}; missing: {missing}."
-    if not states.keys() >= set(row.missing_replicas):
+    has_removed_node = any(node not in states for node in row.missing_replicas)
+    if has_removed_node:
         message += " To regain the replicas of a removed node, restore a backup into a new cluster."
     return message
 
