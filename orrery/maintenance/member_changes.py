@@ -77,7 +77,8 @@ class MembershipAdmin:
             try:
                 await calls.deregister(DeregisterRequest(node=name, id=name))
             except RegistryError as error:
-                if not isinstance(error, RegistryRefused) or error.code is not grpc.StatusCode.NOT_FOUND:
+                is_unlisted = isinstance(error, RegistryRefused) and error.code is grpc.StatusCode.NOT_FOUND
+                if not is_unlisted:
                     print_error(f"warning: {name} may still be listed in the registry: {error.message}")
             finally:
                 await calls.close()
@@ -138,8 +139,9 @@ class _KvMemberClient:
         if member is not None:
             await ClusterStub(channel).MemberRemove(etcd.MemberRemoveRequest(ID=member.ID), timeout=KV_CHANGE_S)
         elif not self._known_address:
-            members = (await ClusterStub(channel).MemberList(etcd.MemberListRequest(), timeout=RPC_TIMEOUT_S)).members
-            if unnamed := [f"{each.ID:x}" for each in members if not each.name]:
+            response = await ClusterStub(channel).MemberList(etcd.MemberListRequest(), timeout=RPC_TIMEOUT_S)
+            unnamed = [f"{member.ID:x}" for member in response.members if not member.name]
+            if unnamed:
                 raise OperatorError(
                     f"kv has no member named {name}. A member that has never started has no name:"
                     f" remove it with `etcdctl member remove {unnamed[0]}`"
@@ -150,8 +152,11 @@ class _KvMemberClient:
 
         async def find(source: PeerReplicaHost) -> tuple[grpc.aio.Channel, etcd.Member | None]:
             request = etcd.MemberListRequest(linearizable=True)
-            members = (await ClusterStub(source.channel).MemberList(request, timeout=RPC_TIMEOUT_S)).members
-            found = [each for each in members if each.name == name or (not each.name and url in each.peerURLs)]
-            return source.channel, found[0] if found else None
+            response = await ClusterStub(source.channel).MemberList(request, timeout=RPC_TIMEOUT_S)
+            for member in response.members:
+                is_unnamed_at_url = not member.name and url in member.peerURLs
+                if member.name == name or is_unnamed_at_url:
+                    return source.channel, member
+            return source.channel, None
 
         return await self._source.call_any_member(find)

@@ -14,7 +14,7 @@ from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from runtime.terminal import Progress, print_error
 
 REPLICAS = 3
-"""The number of nodes up to which each has every shard."""
+"""The replication factor. In a service with at most this many nodes, every node has every shard."""
 
 
 def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str | None) -> int:
@@ -29,13 +29,14 @@ def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str
 
     if registry is not None:
         name, _, address = service.partition("=")
-        if not address.rpartition(":")[0]:
+        host, _, _ = address.rpartition(":")
+        if not host:
             raise OperatorError("with --registry, name the process and its port for peers: cache-4=HOST:PORT", code=2)
         _require_replicated(name)
-        found = RegistryDiscovery(parse_addresses(registry))
-        nodes = found.nodes()
+        discovery = RegistryDiscovery(parse_addresses(registry))
+        nodes = discovery.nodes()
         service = _service_of_member(name, nodes)
-        member = MembershipAdmin.for_registered_cluster(found, nodes).add(service, name, address)
+        member = MembershipAdmin.for_registered_cluster(discovery, nodes).add(service, name, address)
         print(f"{name} is a member: start it with ORRERY_{service.upper()}__MEMBER_ID={member:x}")
         print(f"Add {name}={member:x}@{address} to {service}.added_members in the initial members' configuration")
         return 0
@@ -49,15 +50,14 @@ def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str
         supervisor.require_free_ports(state, [node])
         if node.service.has_members:
             require_running_cluster(directory, state)
-            member = MembershipAdmin.for_local_cluster(directory, cluster_nodes(state)).add(
-                service, name, node.address("peer")
-            )
+            admin = MembershipAdmin.for_local_cluster(directory, cluster_nodes(state))
+            member = admin.add(service, name, node.address("peer"))
             state.member_ids[name] = f"{member:x}"
         directory.save(state)
         report = Progress([name]).update
-        started = supervisor.start(name, report)
-    supervisor.wait_ready(started, [name], report, within_s=wait)
-    if node.service.has_placement and _count_nodes(started, service) > REPLICAS:
+        started_state = supervisor.start(name, report)
+    supervisor.wait_ready(started_state, [name], report, within_s=wait)
+    if node.service.has_placement and _count_nodes(started_state, service) > REPLICAS:
         print(f"Rebalancing of {service} continues in the background; `orrery status` shows the moves.")
     print(f"{name} is running. Run `orrery env` again to update the addresses in your shell.")
     return 0
@@ -72,11 +72,11 @@ def remove(directory: ClusterDirectory, *, node: str, registry: str | None) -> i
 
     if registry is not None:
         _require_replicated(node)
-        found = RegistryDiscovery(parse_addresses(registry))
-        nodes = found.nodes()
-        changes = MembershipAdmin.for_registered_cluster(found, nodes)
-        changes.remove(_service_of_member(node, nodes), node)
-        changes.deregister(node)
+        discovery = RegistryDiscovery(parse_addresses(registry))
+        nodes = discovery.nodes()
+        admin = MembershipAdmin.for_registered_cluster(discovery, nodes)
+        admin.remove(_service_of_member(node, nodes), node)
+        admin.deregister(node)
         print(f"{node} is no longer a member: stop its process.")
         return 0
     supervisor = Supervisor(directory)
@@ -86,24 +86,27 @@ def remove(directory: ClusterDirectory, *, node: str, registry: str | None) -> i
     if _count_nodes(state, spec.name) == 1:
         raise OperatorError(f"{node} is the only process of {spec.name}", code=2)
     is_running = bool(supervisor.running_nodes(state))
-    changes = MembershipAdmin.for_local_cluster(directory, cluster_nodes(state))
+    admin = MembershipAdmin.for_local_cluster(directory, cluster_nodes(state))
     if spec.has_members:
         require_running_cluster(directory, state)
         if spec.has_placement and _count_nodes(state, spec.name) > REPLICAS:
             print(f"Moving the replicas of {node} to other nodes. If this is interrupted, run it again.", flush=True)
         # Without the lock: moving data can take hours, and other commands must keep working.
-        changes.remove(spec.name, node)
+        admin.remove(spec.name, node)
     with directory.locked_state() as state:
         forced = supervisor.stop(state, [node])
         del state.nodes[node]
-        if spec.has_members and state.member_ids.pop(node, None) is None:
-            state.left.append(node)
+        if spec.has_members:
+            if node in state.member_ids:
+                del state.member_ids[node]
+            else:  # It is an initial member, which the other members' configuration still lists.
+                state.left.append(node)
         directory.save(state)
         shutil.rmtree(directory.data_path(node), ignore_errors=True)
     if forced:
         print_error(f"{node} did not stop in time and was ended by force")
     if is_running:
-        changes.deregister(node)
+        admin.deregister(node)
     else:  # A copy of the cluster may be using the registry's ports.
         print_error(f"warning: {node} may still be listed in the registry: the cluster is stopped")
     print(f"{node} is removed.")

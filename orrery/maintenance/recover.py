@@ -46,7 +46,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     if spec.runs_external_server:
         advice = f"after `orrery stop {node}` and `orrery start {service}`, the members without data copy it"
         raise OperatorError(f"{service} has no Raft log to recover; {advice}", code=2)
-    nodes = [name for name, each in state.nodes.items() if each.service == service]
+    nodes = [name for name, node_state in state.nodes.items() if node_state.service == service]
     if spec.has_placement and has_moved_shards(directory, nodes):
         return recover_shards(supervisor, service, yes=yes, wait_s=wait)
     running = supervisor.running_nodes(state)
@@ -55,29 +55,38 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
 
     def has_voting_data(name: str) -> bool:
         if name in running:
-            return "takes part" not in (unready_reason(resolve_node(state, name)) or "")
+            # A member that counts in no quorum has these words in its readiness message.
+            reason = unready_reason(resolve_node(state, name)) or ""
+            return "takes part" not in reason
         data = directory.data_path(name)
+        if not (data / "raft/wal").exists():
+            return False
         try:
-            return (data / "raft/wal").exists() and asyncio.run(counts_in_any_quorum(real_runtime(str(data)), "raft"))
+            return asyncio.run(counts_in_any_quorum(real_runtime(str(data)), "raft"))
         except ReplicaCorrupted:
             corrupt.add(name)  # It quarantines its log when it starts.
             return False
 
-    left = [name for name in nodes if has_voting_data(name)]
-    if node not in left:
+    survivors = [name for name in nodes if has_voting_data(name)]
+    if node not in survivors:
         problem = "a corrupt log" if node in corrupt else "no data"
-        raise OperatorError(f"{node} has {problem}; processes with data: {', '.join(left) or 'no process'}", code=2)
-    if 2 * len(left) > len(nodes):
-        raise OperatorError(f"a majority of {service} has its data: `orrery start {' '.join(left)}` is enough", code=2)
+        raise OperatorError(
+            f"{node} has {problem}; processes with data: {', '.join(survivors) or 'no process'}", code=2
+        )
+    if 2 * len(survivors) > len(nodes):
+        raise OperatorError(
+            f"a majority of {service} has its data: `orrery start {' '.join(survivors)}` is enough", code=2
+        )
 
     def would_diverge(name: str) -> bool:
         if name == node or name in corrupt or not (directory.data_path(name) / "raft/wal").exists():
             return False
-        other, survivor = (real_runtime(str(directory.data_path(each))) for each in (name, node))
+        other = real_runtime(str(directory.data_path(name)))
+        survivor = real_runtime(str(directory.data_path(node)))
         return asyncio.run(has_other_commits(other, survivor, "raft"))
 
-    if len(left) > 1:
-        times = ", ".join(f"{name} (last written at {last_write(directory, name)})" for name in left)
+    if len(survivors) > 1:
+        times = ", ".join(f"{name} (last written at {last_write(directory, name)})" for name in survivors)
         raise OperatorError(f"several members have data: {times}. Keep the newest, stop the others, and {MOVE}", code=2)
     if not confirm(
         f"{service} will be rebuilt from the data of {node}, last written at {last_write(directory, node)}."
@@ -87,14 +96,17 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         return 1
     with directory.locked():
         supervisor.stop(directory.require_state(), nodes)
-        if ahead := ", ".join(filter(would_diverge, nodes)):
-            conflict = f"the incomplete logs of {ahead} have entries that {node} lacks"
+        diverging = [name for name in nodes if would_diverge(name)]
+        if diverging:
+            conflict = f"the incomplete logs of {', '.join(diverging)} have entries that {node} lacks"
             raise OperatorError(f"{service} is stopped, but {conflict}. For those members, {MOVE}", code=2)
         runtime = real_runtime(str(directory.data_path(node)))
-        added_as = int(state.member_ids.get(node, "0"), 16)
-        asyncio.run(service_backup(service).recover_member(runtime, added_as or member_id(state.cluster_token, node)))
+        stored_id = int(state.member_ids.get(node, "0"), 16)  # Only members that were added later have a stored ID.
+        survivor_id = stored_id or member_id(state.cluster_token, node)
+        asyncio.run(service_backup(service).recover_member(runtime, survivor_id))
         report = Progress(nodes).update
-        for name in sorted(nodes, key=lambda each: each != node):
+        others = [name for name in nodes if name != node]
+        for name in [node, *others]:
             state = supervisor.start(name, report)
     supervisor.wait_ready(state, nodes, report, within_s=wait)
     return 0

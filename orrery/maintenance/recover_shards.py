@@ -27,7 +27,9 @@ MOVE = "move the data directories elsewhere, except for any `drives` in them. Th
 
 def has_moved_shards(directory: ClusterDirectory, nodes: Sequence[str]) -> bool:
     """Returns whether some of a service's nodes may lack some of its shards."""
-    return len(nodes) > DEFAULT_REPLICAS or any(any(directory.data_path(name).glob("raft/removed-*")) for name in nodes)
+    if len(nodes) > DEFAULT_REPLICAS:
+        return True
+    return any(any(directory.data_path(name).glob("raft/removed-*")) for name in nodes)
 
 
 def last_write(directory: ClusterDirectory, node: str) -> str:
@@ -39,11 +41,11 @@ def last_write(directory: ClusterDirectory, node: str) -> str:
 def recover_shards(supervisor: Supervisor, service: str, *, yes: bool, wait_s: float) -> int:
     """Restarts each shard from its newest replica, and returns the exit code. Raises OperatorError.
 
-    If it changes nothing, it starts the nodes again that it has stopped.
+    If it changes nothing, it restarts the nodes that it has stopped.
     """
     directory = supervisor.directory
     state = supervisor.directory.require_state()
-    nodes = [name for name, each in state.nodes.items() if each.service == service]
+    nodes = [name for name, node in state.nodes.items() if node.service == service]
     if any(row.majority for row in collect_status(directory, state).rows if row.service == service):
         raise OperatorError(f"every shard of {service} has a majority, so there is nothing to recover", code=2)
     stops = f"All nodes of {service} will be stopped, to find the newest replica of each shard."
@@ -51,15 +53,16 @@ def recover_shards(supervisor: Supervisor, service: str, *, yes: bool, wait_s: f
         return 1
     with directory.locked():
         state = directory.require_state()
-        starting = [name for name in nodes if name in supervisor.running_nodes(state)]
-        written = {name: last_write(directory, name) for name in nodes}
+        nodes_to_start = [name for name in nodes if name in supervisor.running_nodes(state)]
+        last_writes = {name: last_write(directory, name) for name in nodes}
         supervisor.stop(state, nodes)
         try:
-            plan = asyncio.run(_recover(directory, state, service, written, yes=yes))
-            starting = starting if plan is None else nodes
+            plan = asyncio.run(_recover(directory, state, service, last_writes, yes=yes))
+            if plan is not None:
+                nodes_to_start = nodes
         finally:
-            report = Progress(starting).update
-            for name in starting:
+            report = Progress(nodes_to_start).update
+            for name in nodes_to_start:
                 state = supervisor.start(name, report)
     if plan is None:
         return 1
@@ -71,14 +74,15 @@ def recover_shards(supervisor: Supervisor, service: str, *, yes: bool, wait_s: f
 
 
 async def _recover(
-    directory: ClusterDirectory, state: ClusterState, service: str, written: Mapping[str, str], *, yes: bool
+    directory: ClusterDirectory, state: ClusterState, service: str, last_writes: Mapping[str, str], *, yes: bool
 ) -> RecoveryPlan | None:
-    """Rewrites the logs of the stopped nodes, unless the operator declines. `written` has `last_write` of each."""
+    """Rewrites the logs of the stopped nodes, which are the keys of `last_writes`. Returns None if the user cancels."""
     members = {}
     survivors = []
     backup = service_backup(service)
-    for name in written:
-        member = int(state.member_ids.get(name, "0"), 16) or member_id(state.cluster_token, name)
+    for name in last_writes:
+        stored_id = int(state.member_ids.get(name, "0"), 16)  # Only members that were added later have a stored ID.
+        member = stored_id or member_id(state.cluster_token, name)
         members[member] = MemberEntry(name, str(resolve_node(state, name).address("peer")))
         try:
             if (directory.data_path(name) / "raft/wal").exists():
@@ -98,7 +102,7 @@ async def _recover(
     print("These Raft groups have lost their majority, and continue from their newest replicas:")
     for group in plan.without_majority:
         name = members[plan.sources[group].id].name
-        print(f"  group {group}: {name}, last written at {written[name]}")
+        print(f"  group {group}: {name}, last written at {last_writes[name]}")
     print("Each time is that of the node's last write to any group. Its replica of this group can be older.")
     losses = "They lose the writes that those replicas did not receive. Data stored only on the lost disks is lost too."
     if not confirm(losses, yes=yes):

@@ -20,14 +20,15 @@ def rolling_restart(supervisor: Supervisor, names: Sequence[str], report: Progre
     cost its service the quorum.
     """
     state = supervisor.directory.require_state()
-    unique = dict.fromkeys(state.colocated_nodes(name)[0] for name in names)
+    unique = dict.fromkeys(state.colocated_nodes(name)[0] for name in names)  # One node for each process.
     ordered = sorted(unique, key=lambda name: state.nodes[name].is_active)
     returning = [name for name in ordered if not state.nodes[name].is_active]
     for name in ordered:
         _require_quorum_without(state, name, returning)
     for service in dict.fromkeys(state.nodes[name].service for name in ordered if name not in returning):
         members = _quorum_members(state, service)
-        if state.profile != "small" and 0 < len(members) <= _quorum_size(members):
+        needs_every_member = 0 < len(members) <= _quorum_size(members)
+        if state.profile != "small" and needs_every_member:
             print_error(f"{service} has fewer than three members, so it is unavailable while one of them restarts")
     while ordered:
         name = _next_node(state, ordered)
@@ -55,7 +56,7 @@ def _restart(supervisor: Supervisor, name: str, report: ProgressCallback, wait_s
             _require_quorum_without(state, name, ())
             unready = _unready_peers(state, name) or _peers_needed_by_shards(state, name)
             is_late = time.monotonic() > deadline_s
-            # A service without any ready member has nothing to lose, and a restart may be what repairs it.
+            # A service without any ready member is already unavailable, and a restart may repair it.
             if not unready or (is_late and _is_unavailable(state, name)):
                 supervisor.stop(state, [name])
                 return supervisor.start(name, report)
@@ -83,7 +84,9 @@ def _peers_needed_for_quorum(state: ClusterState, name: str) -> tuple[list[str],
     quorum = _quorum_size(members)
     active = [member for member in members if state.nodes[member].is_active]
     is_at_stake = name in active and len(active) >= quorum and len(members) > quorum
-    return [member for member in members if member != name], quorum if is_at_stake else 0
+    peers = [member for member in members if member != name]
+    needed = quorum if is_at_stake else 0
+    return peers, needed
 
 
 def _require_quorum_without(state: ClusterState, name: str, returning: Sequence[str]) -> None:
@@ -92,11 +95,15 @@ def _require_quorum_without(state: ClusterState, name: str, returning: Sequence[
     active = [peer for peer in peers if peer in returning or state.nodes[peer].is_active]
     if len(active) < needed:
         down = [peer for peer in peers if peer not in active]
-        cause = f"{', '.join(down)} {'are' if down[1:] else 'is'} not running"
+        verb = "are" if len(down) > 1 else "is"
+        cause = f"{', '.join(down)} {verb} not running"
         raise _quorum_error(state, name, cause, f"Run `orrery start {' '.join(down)}` first")
     cuts = {frozenset(link) for link in state.cuts}
-    reach = [sum(frozenset((peer, other)) not in cuts for other in active) for peer in active]
-    if max(reach, default=0) < needed:
+    most_reachable = 0
+    for peer in active:
+        reachable = [other for other in active if frozenset((peer, other)) not in cuts]
+        most_reachable = max(most_reachable, len(reachable))
+    if most_reachable < needed:
         raise _quorum_error(state, name, "the other members are partitioned", "Run `orrery heal` first")
 
 
@@ -111,7 +118,7 @@ def _unready_peers(state: ClusterState, name: str) -> list[str]:
 
 
 def _peers_needed_by_shards(state: ClusterState, name: str) -> list[str]:
-    """Returns the peers whose replicas must catch up, or a shard of node `name` would lose its majority with it.
+    """Returns the peers whose replicas must catch up before node `name` stops, so that its shards keep a majority.
 
     Raises OperatorError if such a peer is not running.
     """
@@ -119,16 +126,20 @@ def _peers_needed_by_shards(state: ClusterState, name: str) -> list[str]:
         return []
     members = _quorum_members(state, state.nodes[name].service)
     active = [resolve_node(state, member) for member in members if state.nodes[member].is_active]
-    if (placement := fetch_placement(active)) is None:
+    placement = fetch_placement(active)
+    if placement is None:
         return []
     ready = {node.name for node in active if node.name == name or unready_reason(node) is None}
     down = set(members) - ready
     for shard in placement.shards:
-        if needed := shard.needed_without(name, down):
-            if stopped := [peer for peer in needed if peer in members and not state.nodes[peer].is_active]:
-                cause = f"shard {shard.group} has a replica on {stopped[0]}, which is not running"
-                raise _quorum_error(state, name, cause, f"Run `orrery start {' '.join(stopped)}` first")
-            return needed
+        needed = shard.needed_without(name, down)
+        if not needed:
+            continue
+        stopped = [peer for peer in needed if peer in members and not state.nodes[peer].is_active]
+        if stopped:
+            cause = f"shard {shard.group} has a replica on {stopped[0]}, which is not running"
+            raise _quorum_error(state, name, cause, f"Run `orrery start {' '.join(stopped)}` first")
+        return needed
     return []
 
 
