@@ -24,20 +24,20 @@ async def dump(disk: Disk, path: str) -> ActionResult:
         f"{meta.deletions:>8} {meta.range_deletes:>6}  {_format_bytes(meta.low)} .. {_format_bytes(meta.high)}"
         for meta in tables
     ]
-    found: dict[str, object] = {
+    document: dict[str, object] = {
         "path": path,
         "operator": reading.catalog.operator or None,
         "next_number": reading.catalog.next_number,
         "tables": [_table_meta_to_json(meta) for meta in tables],
         "manifest_damage": damage,
     }
-    return found, lines + [f"damage: {each}" for each in damage], not damage
+    return document, lines + [f"damage: {problem}" for problem in damage], not damage
 
 
 async def dump_table(disk: Disk, path: str, number: int, limit: int) -> ActionResult:
     """Lists the first `limit` entries of the SSTable with file number `number`. Raises Corruption."""
-    full = f"{path}/{table_name(number)}"
-    reader = await TableReader.open(await disk.open(full), full, BlockCache(0))
+    table_path = f"{path}/{table_name(number)}"
+    reader = await TableReader.open(await disk.open(table_path), table_path, BlockCache(0))
     pairs: list[tuple[bytes, Entry]] = []
     try:
         for low, high in iter_merge_windows([reader], None, None):
@@ -49,14 +49,14 @@ async def dump_table(disk: Disk, path: str, number: int, limit: int) -> ActionRe
     finally:
         await reader.close()
     pairs = pairs[:limit]
-    found: dict[str, object] = {
-        "path": full,
+    document: dict[str, object] = {
+        "path": table_path,
         "range_deletes": [{"low": low.hex(), "high": high.hex()} for low, high in range_deletes],
         "entries": [{"key": key.hex(), **_entry_to_json(entry)} for key, entry in pairs],
     }
     lines = [f"range deleted: {_format_bytes(low)} .. {_format_bytes(high)}" for low, high in range_deletes]
     lines += [f"{_format_bytes(key)} = {_format_entry(entry)}" for key, entry in pairs]
-    return found, lines, True
+    return document, lines, True
 
 
 async def stats(disk: Disk, path: str) -> ActionResult:
@@ -65,23 +65,23 @@ async def stats(disk: Disk, path: str) -> ActionResult:
     metas = list(reading.catalog.tables.values())
     levels = []
     for level in sorted({meta.level for meta in metas}):
-        own = [meta for meta in metas if meta.level == level]
+        level_tables = [meta for meta in metas if meta.level == level]
         levels.append(
             {
                 "level": level,
-                "runs": len({meta.run for meta in own}),
-                "tables": len(own),
-                "bytes": sum(meta.size_bytes for meta in own),
-                "entries": sum(meta.entries for meta in own),
-                "deletions": sum(meta.deletions for meta in own),
-                "oldest_ms": min(meta.created_ms for meta in own),
+                "runs": len({meta.run for meta in level_tables}),
+                "tables": len(level_tables),
+                "bytes": sum(meta.size_bytes for meta in level_tables),
+                "entries": sum(meta.entries for meta in level_tables),
+                "deletions": sum(meta.deletions for meta in level_tables),
+                "oldest_ms": min(meta.created_ms for meta in level_tables),
             }
         )
     lines = [f"{'level':>5} {'runs':>5} {'tables':>7} {'bytes':>14} {'entries':>12} {'deleted':>10}"]
     lines += [
-        f"{each['level']:>5} {each['runs']:>5} {each['tables']:>7} {each['bytes']:>14} {each['entries']:>12} "
-        f"{each['deletions']:>10}"
-        for each in levels
+        f"{row['level']:>5} {row['runs']:>5} {row['tables']:>7} {row['bytes']:>14} {row['entries']:>12} "
+        f"{row['deletions']:>10}"
+        for row in levels
     ]
     total = {
         "bytes": sum(meta.size_bytes for meta in metas),
@@ -89,7 +89,7 @@ async def stats(disk: Disk, path: str) -> ActionResult:
         "tables": len(metas),
     }
     lines.append(f"{total['tables']} tables, {total['bytes']} bytes, {total['entries']} entries")
-    found: dict[str, object] = {
+    document: dict[str, object] = {
         "path": path,
         "operator": reading.catalog.operator or None,
         "levels": levels,
@@ -97,7 +97,7 @@ async def stats(disk: Disk, path: str) -> ActionResult:
         "manifest_bytes": reading.size_bytes,
         "manifest_damage": damage,
     }
-    return found, lines + [f"damage: {each}" for each in damage], not damage
+    return document, lines + [f"damage: {problem}" for problem in damage], not damage
 
 
 async def verify(disk: Disk, path: str) -> ActionResult:
@@ -109,7 +109,7 @@ async def verify(disk: Disk, path: str) -> ActionResult:
 async def repair(disk: Disk, path: str) -> ActionResult:
     """Repairs the LSM storage engine and reports the lost data."""
     report = await repair_engine(disk, path, clock=SystemClock(), random=SystemRandomness())
-    found = {
+    document = {
         "before": _report_to_json(report.before),
         "manifest_replaced": report.manifest_replaced,
         "dropped": report.dropped,
@@ -121,7 +121,7 @@ async def repair(disk: Disk, path: str) -> ActionResult:
         f"rewritten: {name}: values that its lost part deleted or overwrote may reappear" for name in report.rewritten
     ]
     lines.append("repaired" if report.manifest_replaced else "nothing to repair")
-    return found, lines, True
+    return document, lines, True
 
 
 def _report_to_json(report: EngineReport) -> dict[str, object]:
@@ -139,7 +139,7 @@ def _report_to_json(report: EngineReport) -> dict[str, object]:
 
 
 def _format_report(report: EngineReport) -> list[str]:
-    lines = [f"manifest: {each}" for each in report.manifest_damage]
+    lines = [f"manifest: {problem}" for problem in report.manifest_damage]
     lines += [f"missing: {name}" for name in report.missing]
     for table in report.tables:
         lines += [f"{damage.path}: offset {damage.offset}: {damage.block}: {damage.what}" for damage in table.damages]
@@ -188,5 +188,5 @@ def _format_entry(entry: Entry) -> str:
 
 
 def _format_bytes(data: bytes) -> str:
-    shown = repr(data)[2:-1]
+    shown = repr(data)[2:-1]  # Strips the `b` and the quotes.
     return shown if len(shown) <= TEXT_CHARACTERS_MAX else shown[:TEXT_CHARACTERS_MAX] + "..."
