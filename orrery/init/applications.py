@@ -23,20 +23,25 @@ class ForeignPortError(Exception):
 
 def mentions(client: Container, server: Container) -> bool:
     """Returns whether a container depends on another, or has its address in a variable."""
-    return server.name in client.depends_on or any(
-        has_address(name, value, server) for name, value in client.environment.items()
-    )
+    if server.name in client.depends_on:
+        return True
+    return any(has_address(name, value, server) for name, value in client.environment.items())
 
 
 def has_address(variable: str, value: str, server: Container) -> bool:
     """Returns whether a variable has the address of a container."""
-    return any(host in value for host in server.host_names) and bool(_address_pattern(variable, server).search(value))
+    if not any(host in value for host in server.host_names):  # Avoids compiling a pattern for most variables.
+        return False
+    return _address_pattern(variable, server).search(value) is not None
 
 
 def may_have_address(variable: str, value: str, server: Container) -> bool:
     """Returns whether a word of a variable's value, other than a URL's scheme, is a name of the container."""
-    words = re.split(r"[^\w.-]", value.partition("://")[2] or value)
-    return not variable.upper().endswith(_KIND_SUFFIXES) and any(host in words for host in server.host_names if host)
+    if variable.upper().endswith(_KIND_SUFFIXES):
+        return False
+    _, _, after_scheme = value.partition("://")
+    words = re.split(r"[^\w.-]", after_scheme or value)
+    return any(host in words for host in server.host_names if host)
 
 
 def find_port_variables(client: Container, part: Replacement) -> list[str]:
@@ -68,32 +73,39 @@ def rewrite_addresses(
 
 def _address_pattern(variable: str, server: Container) -> re.Pattern[str]:
     """Matches `HOST:PORT`, the host of a URL, and a whole value if the variable's name says that it is a host."""
-    host = f"(?:{'|'.join(re.escape(each) for each in server.host_names if each) or '(?!)'})"
-    is_other = variable.upper().endswith(_KIND_SUFFIXES + _CREDENTIAL_SUFFIXES)
+    alternatives = "|".join(re.escape(name) for name in server.host_names if name)
+    host = f"(?:{alternatives or '(?!)'})"  # `(?!)` never matches.
+    names_other_value = variable.upper().endswith(_KIND_SUFFIXES + _CREDENTIAL_SUFFIXES)
     forms = [
         rf"(?:^|(?<=//)|(?<=[@,; ='\"\[])){host}:([0-9]{{2,5}})(?![\w.@-])",
         rf"(?:(?<=//)(?<!s3://)(?<!s3[an]://)|(?<=@)){host}(?=$|[/?,;])",  # In an S3 URL, it is a bucket.
     ]
-    if _HOST_WORD.search(variable) and not is_other:
+    if _HOST_WORD.search(variable) and not names_other_value:
         forms.append(f"^{host}$")
     return re.compile("|".join(forms))
 
 
 def _local_address(part: Replacement, published: Collection[int], address: re.Match[str]) -> str:
+    """Returns the local replacement for a match of `_address_pattern`. Raises ForeignPortError."""
+    original = address[0]
+    given_port = address[1]  # None if the address has no port.
     names = list(part.container_ports)
-    name = next((each for each in names if str(part.container_ports[each]) == address[1]), names[0])
-    inner = part.container_ports[name]
-    ports = part.ports[name]
-    if address[1] not in (None, str(inner)) and (name != "kafka" or is_http_port(int(address[1]))):
-        return address[0]  # A port that Orrery does not serve, such as that of MinIO's console.
-    port = ports[0] if ports and address[1] else inner
-    if port not in ports:
+    port_name = next((name for name in names if str(part.container_ports[name]) == given_port), names[0])
+    container_port = part.container_ports[port_name]
+    host_ports = part.ports[port_name]
+    if given_port not in (None, str(container_port)):
+        is_kafka_listener = port_name == "kafka" and not is_http_port(int(given_port))
+        if not is_kafka_listener:
+            return original  # A port that Orrery does not serve, such as that of MinIO's console.
+    port = host_ports[0] if host_ports and given_port else container_port
+    if port not in host_ports:
         if port in published:
             raise ForeignPortError(f"another container publishes port {port}")
-        if ports:
-            ports.append(port)
-    host = _local_host(part, address[0].partition(":")[0])
-    return f"{host}:{port}" if address[1] else host
+        if host_ports:
+            host_ports.append(port)
+    original_host, _, _ = original.partition(":")
+    host = _local_host(part, original_host)
+    return f"{host}:{port}" if given_port else host
 
 
 def _local_host(part: Replacement, host: str) -> str:

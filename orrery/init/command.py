@@ -53,7 +53,7 @@ def run(compose_files: list[str], prints: bool) -> int:
     if not prints and os.path.lexists(PROJECT_FILE):
         raise OperatorError(f"{PROJECT_FILE} already exists; `orrery init --print` shows what would be written")
     if compose_files:
-        project = read_compose([Path(each) for each in compose_files], os.environ)
+        project = read_compose([Path(file) for file in compose_files], os.environ)
         plan = make_plan(project)
         keep_database_choice(plan.total)
         report = "\n".join(map(escape_unprintable, _report_lines(project, plan)))
@@ -68,12 +68,16 @@ def run(compose_files: list[str], prints: bool) -> int:
             ) from error
     else:
         text = TEMPLATE
-        found = next(filter(os.path.isfile, COMPOSE_FILES), "")
-        report = found and f"To derive it from {found} instead, delete it and run `orrery init --from {found}`."
+        compose_file = next(filter(os.path.isfile, COMPOSE_FILES), "")
+        report = ""
+        if compose_file:
+            report = f"To derive it from {compose_file} instead, delete it and run `orrery init --from {compose_file}`."
     if prints:
         print(text, end="")
         if compose_files:
-            print("", *(f"# {line}".rstrip() for line in report.splitlines()), sep="\n")
+            print()
+            for line in report.splitlines():
+                print(f"# {line}".rstrip())
         return 0
     try:
         with Path(PROJECT_FILE).open("x", encoding="utf-8") as file:
@@ -88,14 +92,14 @@ def run(compose_files: list[str], prints: bool) -> int:
 
 def format_project(total: Replacement) -> str:
     """Returns the text of the project file, with paths relative to the working directory."""
-    ports = {name: numbers[0] if len(numbers) == 1 else numbers or False for name, numbers in total.ports.items()}
+    ports = {name: _port_setting(numbers) for name, numbers in total.ports.items()}
     options = {"services": total.services, "profile": total.profile, "dev": True, "ports": ports or "standard"}
     if total.unset:
         options["unset"] = total.unset
-    create: dict[str, object] = {
-        kind: [{"name": name, **each} if each else name for name, each in named.items()]
-        for kind, named in total.resources.items()
-    }
+    create: dict[str, object] = {}
+    for kind, resources in total.resources.items():
+        # A resource without settings is written as its name alone.
+        create[kind] = [{"name": name, **settings} if settings else name for name, settings in resources.items()]
     create["init"] = [os.path.relpath(path) for path in total.init]
     tables: Mapping[str, Mapping[str, object]] = {
         "create": {key: value for key, value in create.items() if value},
@@ -109,6 +113,13 @@ def format_project(total: Replacement) -> str:
     return HEADER + "\n".join(lines) + "\n"
 
 
+def _port_setting(numbers: list[int]) -> int | list[int]:
+    """Returns a value of `ports`: one number, several numbers, or False, which turns the port off."""
+    if not numbers:
+        return False
+    return numbers[0] if len(numbers) == 1 else numbers
+
+
 def _report_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
     width = max(map(len, project.containers), default=0)
     if plan.replaced:
@@ -120,15 +131,21 @@ def _report_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
         yield "Still needs compose:"
     for name, reason in plan.kept.items():
         container = project.containers[name]
-        what = "built from source" if container.is_built else container.image.partition("@")[0]
-        yield f"  {name:<{width}}  {': '.join(filter(None, (what, reason)))}"
+        origin = "built from source" if container.is_built else container.image.partition("@")[0]
+        description = ": ".join(filter(None, (origin, reason)))
+        yield f"  {name:<{width}}  {description}"
     yield from (f"Note: {note}" for note in plan.total.notes)
 
 
 def _describe(part: Replacement) -> str:
     ports = ", ".join(str(number) for numbers in part.ports.values() for number in numbers)
-    phrases = [f"{', '.join(part.services)}{f' on {ports}' if ports else ''}"] if part.services else []
+    phrases = []
+    if part.services:
+        services = ", ".join(part.services)
+        phrases.append(f"{services} on {ports}" if ports else services)
     for noun, names in part.resources.items():
-        phrases += [f"{noun} {', '.join(names)}"] if names else []
-    phrases += ["init scripts"] if part.init else []
+        if names:
+            phrases.append(f"{noun} {', '.join(names)}")
+    if part.init:
+        phrases.append("init scripts")
     return "; ".join(phrases) or "not needed"

@@ -66,18 +66,22 @@ class Container:
     def seen_from(self, client: "Container") -> "Container":
         """Returns this container with the host names by which a client reaches it, including the client's links."""
         names = [name for name in self.host_names if name not in client.links]
-        return replace(self, host_names=names + [alias for alias, name in client.links.items() if name == self.name])
+        aliases = [alias for alias, name in client.links.items() if name == self.name]
+        return replace(self, host_names=names + aliases)
 
     def find_file(self, target: str) -> Path | None:
         """Returns the source of a path in the container, or None unless it is a secret or in a bind mount."""
-        for mount, source in sorted((self.mounts | self.secrets).items(), reverse=True):
+        sources = self.mounts | self.secrets
+        for mount, source in sorted(sources.items(), reverse=True):  # A nested mount precedes its parent.
             if target and PurePosixPath(target).is_relative_to(mount):
                 return source / PurePosixPath(target).relative_to(mount)
         return None
 
     def published(self, port: int) -> list[int]:
         """Returns the host's ports that lead to a port of the container."""
-        return [port] if self.uses_host_network else [host for host, inner in self.ports if inner == port]
+        if self.uses_host_network:
+            return [port]
+        return [host_port for host_port, container_port in self.ports if container_port == port]
 
 
 @dataclass(slots=True)
@@ -118,6 +122,10 @@ def read_file(path: Path) -> str:
         raise OperatorError(str(error), code=2) from error
 
 
+def _looks_like_service(node: Node) -> bool:
+    return isinstance(node.value, dict) and ("image" in node.value or "build" in node.value)
+
+
 class _ComposeFile:
     """One file of a project. Its methods raise OperatorError with the file's name and the line."""
 
@@ -127,6 +135,7 @@ class _ComposeFile:
         self._path = path
         self._directory = directory
         self._unset: list[str] = []
+        """The list that collects unset variables and missing files. `_merge` points it at a container's `missing`."""
         project.texts.append(read_file(path))
         try:
             root = read_document(project.texts[-1])
@@ -135,9 +144,7 @@ class _ComposeFile:
         self._sections = self._mapping(root, "a compose file")
         if "services" in self._sections:
             self._services = self._mapping(self._sections["services"], "`services`")
-        elif self._sections and all(
-            isinstance(each.value, dict) and each.value.keys() & {"image", "build"} for each in self._sections.values()
-        ):
+        elif self._sections and all(_looks_like_service(node) for node in self._sections.values()):
             self._services = self._sections  # Version 1 of the format.
         elif "include" in self._sections:
             self._services = {}
@@ -148,17 +155,19 @@ class _ComposeFile:
         for entry in self._list(self._sections.get("include"), "`include`"):
             self._include(entry.value if isinstance(entry.value, dict) else {"path": entry})
         for name, node in self._services.items():
-            self._merge(self._project.containers.setdefault(name, Container(name, host_names=[name])), node, 0)
+            container = self._project.containers.setdefault(name, Container(name, host_names=[name]))
+            self._merge(container, node, depth=0)
 
     def _include(self, fields: Mapping[str, Node]) -> None:
         """Merges another project, which has its own directory and default variables."""
-        if not (names := self._list(fields.get("path"), "`path`")):
+        names = self._list(fields.get("path"), "`path`")
+        if not names:
             return
         directory = self._locate(names[0]).parent
         if "project_directory" in fields:
             directory = self._path.parent / self._text(fields["project_directory"], "`project_directory`")
         listed = self._list(fields.get("env_file"), "`env_file`")
-        env_files = [Path(os.devnull) if each.value == os.devnull else self._locate(each) for each in listed]
+        env_files = [Path(os.devnull) if node.value == os.devnull else self._locate(node) for node in listed]
         variables = _with_defaults(self._variables, directory, env_files)
         for name in names:
             _ComposeFile(self._project, self._locate(name), directory, variables).merge_services()
@@ -176,6 +185,7 @@ class _ComposeFile:
         return path
 
     def _merge(self, container: Container, node: Node, depth: int) -> None:
+        """Applies a service's definition to `container`. `depth` is the number of `extends` that led to it."""
         fields = self._mapping(node, f"the service {container.name}")
         if "extends" in fields:
             self._extend(container, fields["extends"], depth)
@@ -199,27 +209,43 @@ class _ComposeFile:
         for volume in self._list(fields.get("volumes"), "`volumes`"):
             mount = self._bind_mount(volume)
             container.mounts |= mount
-            container.mounts_project |= any(
-                os.path.relpath(source, self._directory) in (os.curdir, os.pardir) for source in mount.values()
-            )
+            for source in mount.values():
+                if os.path.relpath(source, self._directory) in (os.curdir, os.pardir):
+                    container.mounts_project = True
         for secret in self._list(fields.get("secrets"), "`secrets`"):
             container.secrets |= self._secret(secret)
+        self._merge_host_names(container, fields)
+        self._merge_dependencies(container, fields)
+        container.unread += [key for key in ("configs", "secrets", "post_start") if key in fields]
+        if self._health_check_creates_resource(fields):
+            container.unread.append("healthcheck")
+        container.profiles += self._names(fields.get("profiles"), "`profiles`")
+
+    def _merge_host_names(self, container: Container, fields: Mapping[str, Node]) -> None:
         for key in ("container_name", "hostname"):
             container.host_names += self._names(fields.get(key), f"`{key}`")
         networks = fields["networks"].value if "networks" in fields else None
         if isinstance(networks, dict):
             for network in networks.values():
-                container.host_names += self._names(self._mapping(network, "a network").get("aliases"), "`aliases`")
-        for key in ("depends_on", "links"):
-            container.depends_on += [name.partition(":")[0] for name in self._names(fields.get(key), f"`{key}`")]
-        links = (each.partition(":") for each in self._names(fields.get("links"), "`links`"))
-        container.links |= {alias: name for name, _, alias in links if alias}
-        container.unread += [key for key in ("configs", "secrets", "post_start") if key in fields]
+                aliases = self._mapping(network, "a network").get("aliases")
+                container.host_names += self._names(aliases, "`aliases`")
+
+    def _merge_dependencies(self, container: Container, fields: Mapping[str, Node]) -> None:
+        container.depends_on += [
+            entry.partition(":")[0] for entry in self._names(fields.get("depends_on"), "`depends_on`")
+        ]
+        for link in self._names(fields.get("links"), "`links`"):
+            name, _, alias = link.partition(":")
+            container.depends_on.append(name)
+            if alias:
+                container.links[alias] = name
+
+    def _health_check_creates_resource(self, fields: Mapping[str, Node]) -> bool:
         check = fields["healthcheck"].value if "healthcheck" in fields else None
-        test = check.get("test") if isinstance(check, dict) else None
-        if any(isinstance(word.value, str) and _CREATES.search(word.value) for word in self._list(test, "`test`")):
-            container.unread.append("healthcheck")
-        container.profiles += self._names(fields.get("profiles"), "`profiles`")
+        if not isinstance(check, dict):
+            return False
+        words = self._list(check.get("test"), "`test`")
+        return any(isinstance(word.value, str) and _CREATES.search(word.value) for word in words)
 
     def _extend(self, container: Container, node: Node, depth: int) -> None:
         if depth >= EXTENDS_MAX:
@@ -232,24 +258,32 @@ class _ComposeFile:
         file._merge(container, file._services[name], depth + 1)
 
     def _ports(self, node: Node) -> list[tuple[int, int]]:
+        """Returns the TCP ports that an entry of `ports` publishes, as (host port, container port)."""
         unset_before = len(self._unset)
         if isinstance(node.value, dict):
-            host, inner, protocol = (self._field(node, key) for key in ("published", "target", "protocol"))
-        else:
+            host_text = self._field(node, "published")
+            container_text = self._field(node, "target")
+            protocol = self._field(node, "protocol")
+        else:  # The short syntax is `[[IP:]HOST:]CONTAINER[/PROTOCOL]`.
             numbers, _, protocol = self._text(node, "a port").strip().partition("/")
-            host, inner = ["", *numbers.split(":")][-2:]
-        if len(self._unset) > unset_before and not inner:
+            ip_and_host, _, container_text = numbers.rpartition(":")
+            _, _, host_text = ip_and_host.rpartition(":")
+        has_unset_variable = len(self._unset) > unset_before
+        if has_unset_variable and not container_text:
             return []
-        inner_ports = self._port_range(node, inner)
-        if not host or protocol.lower() not in ("", "tcp"):
+        container_ports = self._port_range(node, container_text)
+        if not host_text or protocol.lower() not in ("", "tcp"):
             return []
-        return [pair for pair in zip(self._port_range(node, host), inner_ports, strict=False) if pair[0]]
+        pairs = zip(self._port_range(node, host_text), container_ports, strict=False)
+        return [(host_port, container_port) for host_port, container_port in pairs if host_port != 0]
 
     def _port_range(self, node: Node, text: str) -> range:
-        found = _PORT_RANGE.fullmatch(text)
-        if not found or not int(found[1]) <= int(found[2] or found[1]) <= PORT_MAX:
-            raise self._error(node, f'{text[:64]!r} is not a port or a range of ports; write "HOST:CONTAINER"')
-        return range(int(found[1]), int(found[2] or found[1]) + 1)[:RANGE_PORTS_MAX]
+        if match := _PORT_RANGE.fullmatch(text):
+            first = int(match[1])
+            last = int(match[2] or first)
+            if first <= last <= PORT_MAX:
+                return range(first, last + 1)[:RANGE_PORTS_MAX]
+        raise self._error(node, f'{text[:64]!r} is not a port or a range of ports; write "HOST:CONTAINER"')
 
     def _environment(self, node: Node | None) -> dict[str, str]:
         values: dict[str, str | None] = {}
@@ -260,12 +294,13 @@ class _ComposeFile:
             for entry in self._list(node, "`environment`"):
                 name, equals, text = self._text(entry, "an entry of `environment`").partition("=")
                 values[name] = text if equals else None
-        inherited = self._variables
-        return {
-            name: inherited[name] if value is None else value
-            for name, value in values.items()
-            if value is not None or name in inherited
-        }
+        environment = {}
+        for name, given in values.items():
+            if given is not None:
+                environment[name] = given
+            elif name in self._variables:  # A name without a value inherits the project's variable.
+                environment[name] = self._variables[name]
+        return environment
 
     def _env_file(self, node: Node, earlier: Mapping[str, str]) -> dict[str, str]:
         name = self._field(node, "path") if isinstance(node.value, dict) else self._text(node, "`env_file`")
@@ -283,7 +318,8 @@ class _ComposeFile:
             target = self._field(node, "target")
             is_bind = self._field(node, "type") == "bind"
         else:
-            source, target = [*self._text(node, "a volume").split(":"), ""][:2]
+            source, _, target_and_mode = self._text(node, "a volume").partition(":")
+            target, _, _ = target_and_mode.partition(":")
             is_bind = source.startswith((".", "/", "~"))
         if not is_bind or not target:
             return {}
@@ -298,7 +334,7 @@ class _ComposeFile:
 
     def _words(self, node: Node) -> list[str]:
         if not isinstance(node.value, str):
-            return [self._text(each, "an argument") for each in self._list(node, "a command")]
+            return [self._text(item, "an argument") for item in self._list(node, "a command")]
         try:
             return shlex.split(self._text(node, "a command"))
         except ValueError as error:
@@ -307,10 +343,12 @@ class _ComposeFile:
     def _names(self, node: Node | None, what: str) -> list[str]:
         if node is not None and isinstance(node.value, dict):
             return list(node.value)
-        return [self._text(each, f"an entry of {what}") for each in self._list(node, what)]
+        return [self._text(item, f"an entry of {what}") for item in self._list(node, what)]
 
     def _field(self, node: Node, key: str) -> str:
-        return self._text(node.value[key], f"`{key}`") if isinstance(node.value, dict) and key in node.value else ""
+        if not isinstance(node.value, dict) or key not in node.value:
+            return ""
+        return self._text(node.value[key], f"`{key}`")
 
     def _text(self, node: Node, what: str) -> str:
         if isinstance(node.value, list | dict):

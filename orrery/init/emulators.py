@@ -29,7 +29,7 @@ _OTHER_COMMANDS = ("sts", "s3api", "configure")
 _LEGACY_PORTS = (4569, 4572, 4575, 4576, 4579)
 """The ports of DynamoDB, S3, SNS, SQS and SES before LocalStack 0.11."""
 _INIT_ROOTS = ("/etc/localstack/init", "/etc/floci/init")
-_INIT_FOLDERS = (LEGACY_FOLDER, "/etc/floci/init/start.d", *(f"{at}/ready.d" for at in _INIT_ROOTS))
+_INIT_FOLDERS = (LEGACY_FOLDER, "/etc/floci/init/start.d", *(f"{root}/ready.d" for root in _INIT_ROOTS))
 _SET_FOR_SCRIPTS = (
     "AWS_ENDPOINT_URL", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION", "AWS_DEFAULT_REGION",
     "LOCALSTACK_HOST", "LOCALSTACK_HOSTNAME",
@@ -45,47 +45,77 @@ _AWS_COMMAND = re.compile(
 def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
     """Returns the replacement of an emulator that serves all AWS APIs on one port. Raises NotReplaceable."""
     variables = container.environment
-    listed = (variables.get("SERVICES") or variables.get("LOCALSTACK_SERVICES", "")).lower().replace(",", " ").split()
-    apis = [each.partition(":")[0] for each in listed] or (["s3"] if ":s3-" in container.image else [*DEFAULT_APIS])
+    services_text = variables.get("SERVICES") or variables.get("LOCALSTACK_SERVICES", "")
+    listed_apis = [entry.partition(":")[0] for entry in services_text.lower().replace(",", " ").split()]
+    default_apis = ("s3",) if ":s3-" in container.image else DEFAULT_APIS
     init = list(_init_paths(container))
     texts = dict(_script_texts(init))
-    scripts = "\n".join(texts.values())
-    called = dict.fromkeys(api for path in texts if path.suffix != ".py" for api in _AWS_COMMAND.findall(texts[path]))
-    apis = list(dict.fromkeys([*apis, *called]))
+    called_apis = _find_called_apis(texts)
+    apis = list(dict.fromkeys([*(listed_apis or default_apis), *called_apis]))
     services = list(dict.fromkeys(_SERVICES[api] for api in apis if api in _SERVICES))
     absent = [api for api in apis if api not in _SERVICES and api not in _OTHER_COMMANDS]
     if not services:
         raise NotReplaceable(f"Orrery does not have {', '.join(apis)}")
-    if (edge := variables.get("EDGE_PORT") or variables.get("GATEWAY_LISTEN", "").rpartition(":")[2]).isdecimal():
-        port = int(edge[:5])
-    published = container.published(port) or [host for each in _LEGACY_PORTS for host in container.published(each)]
+    edge_port = variables.get("EDGE_PORT") or variables.get("GATEWAY_LISTEN", "").rpartition(":")[2]
+    if edge_port.isdecimal():
+        port = int(edge_port[:5])  # A port has at most five digits.
+    published = container.published(port)
+    if not published:
+        published = [host_port for legacy_port in _LEGACY_PORTS for host_port in container.published(legacy_port)]
     result = Replacement(services, {"aws": published}, {"aws": port})
     if absent:
-        failing = "; the init scripts' calls to them fail" if called.keys() & absent else ""
+        failing = "; the init scripts' calls to them fail" if any(api in absent for api in called_apis) else ""
         result.notes.append(f"Orrery does not have these AWS APIs: {', '.join(absent)}{failing}")
-    elif not listed:
+    elif not listed_apis:
         result.notes.append(f"it does not list its SERVICES; the project gets {', '.join(services)}")
-    result.init = [path for path in init if os.path.exists(path)]  # noqa: PTH110 - it never raises
-    if result.init:
-        result.notes.append("the init scripts will run on this machine, not in a container; read them first")
-    if (old := container.mounts.get(LEGACY_FOLDER)) is not None:
-        others = (each for each in texts if each.is_relative_to(old) and each.suffix in SUFFIXES)
-        if other := next((each for each in others if each.parent != old or each.suffix != ".sh"), None):
-            result.notes.append(f"unlike in {LEGACY_FOLDER}, subdirectories and .py files also run, such as {other}")
-    result.notes += [f"the init path {path} does not exist" for path in init if path not in result.init]
-    result.notes += [
-        f"an init script refers to {target}, a path in the container"
-        for target, source in container.mounts.items()
-        if target and target in scripts and not _is_copied(target, source, init)
-    ]
+    _convert_init(container, init, texts, result)
     if origins := listed_origins(variables.get("EXTRA_CORS_ALLOWED_ORIGINS", "")):
         result.settings["dev.allowed_origins"] = origins
-    read = {name for path in texts for name in (_QUOTED if path.suffix == ".py" else _WORD).findall(texts[path])}
-    _copy_variables({name: value for name, value in variables.items() if name in read}, port, result)
-    names = ("AWS_DEFAULT_REGION", "AWS_REGION", "DEFAULT_REGION", "FLOCI_DEFAULT_REGION")
-    if region := next(filter(None, map(variables.get, names)), ""):
-        result.environment |= {"AWS_REGION": region, "AWS_DEFAULT_REGION": region}
+    read_names = _find_variable_names(texts)
+    _copy_variables({name: value for name, value in variables.items() if name in read_names}, port, result)
+    for name in ("AWS_DEFAULT_REGION", "AWS_REGION", "DEFAULT_REGION", "FLOCI_DEFAULT_REGION"):
+        if region := variables.get(name):
+            result.environment |= {"AWS_REGION": region, "AWS_DEFAULT_REGION": region}
+            break
     return result
+
+
+def _find_called_apis(texts: Mapping[Path, str]) -> list[str]:
+    """Returns the APIs that shell scripts call through the AWS CLI."""
+    apis = []
+    for path, text in texts.items():
+        if path.suffix != ".py":
+            apis += _AWS_COMMAND.findall(text)
+    return apis
+
+
+def _find_variable_names(texts: Mapping[Path, str]) -> set[str]:
+    """Returns the words that may name a variable: quoted ones in Python scripts, and all in other scripts."""
+    names = set()
+    for path, text in texts.items():
+        pattern = _QUOTED if path.suffix == ".py" else _WORD
+        names.update(pattern.findall(text))
+    return names
+
+
+def _convert_init(container: Container, init: list[Path], texts: Mapping[Path, str], into: Replacement) -> None:
+    """Adds the init paths that exist, with notes on how their scripts behave outside the container."""
+    into.init = [path for path in init if os.path.exists(path)]  # noqa: PTH110 - it never raises
+    if into.init:
+        into.notes.append("the init scripts will run on this machine, not in a container; read them first")
+    legacy_folder = container.mounts.get(LEGACY_FOLDER)
+    if legacy_folder is not None:
+        for path in texts:
+            runs_in_orrery = path.is_relative_to(legacy_folder) and path.suffix in SUFFIXES
+            ran_in_container = path.parent == legacy_folder and path.suffix == ".sh"
+            if runs_in_orrery and not ran_in_container:
+                into.notes.append(f"unlike in {LEGACY_FOLDER}, subdirectories and .py files also run, such as {path}")
+                break
+    into.notes += [f"the init path {path} does not exist" for path in init if path not in into.init]
+    scripts = "\n".join(texts.values())
+    for target, source in container.mounts.items():
+        if target and target in scripts and not _is_copied(target, source, init):
+            into.notes.append(f"an init script refers to {target}, a path in the container")
 
 
 def _copy_variables(variables: Mapping[str, str], port: int, into: Replacement) -> None:
@@ -97,15 +127,21 @@ def _copy_variables(variables: Mapping[str, str], port: int, into: Replacement) 
         elif name in _SET_FOR_SCRIPTS:
             continue
         elif re.fullmatch(rf"http://[\w.-]+:{port}/?", value):
-            into.environment[name] = f"http://localhost:{next(iter(into.ports['aws']), port)}"
+            host_port = next(iter(into.ports["aws"]), port)
+            into.environment[name] = f"http://localhost:{host_port}"
         else:
             into.notes.append(f"{name} is not copied, because it could send clients to another server or account")
 
 
 def _is_copied(target: str, source: Path, init: list[Path]) -> bool:
     """Returns whether scripts find a mounted path although they run outside the container."""
-    is_shared = source in init and not any(each.suffix in SUFFIXES for each in islice(source.rglob("*"), FILES_MAX))
-    return target in MOUNT_POINTS or (is_shared and target.removesuffix(f"/{source.name}") in MOUNT_POINTS)
+    if target in MOUNT_POINTS:
+        return True
+    if source not in init:
+        return False
+    files = islice(source.rglob("*"), FILES_MAX)
+    has_scripts = any(file.suffix in SUFFIXES for file in files)
+    return not has_scripts and target.removesuffix(f"/{source.name}") in MOUNT_POINTS
 
 
 def _init_paths(container: Container) -> Iterator[Path]:
@@ -134,4 +170,4 @@ def _script_texts(paths: list[Path]) -> Iterator[tuple[Path, str]]:
 def _list_scripts(folder: Path) -> list[Path]:
     """Returns the files that run, or that a script may source."""
     files = islice(folder.rglob("*"), FILES_MAX)
-    return sorted(each for each in files if each.name.endswith((*SUFFIXES, ".bash", ".inc", ".env")))
+    return sorted(file for file in files if file.name.endswith((*SUFFIXES, ".bash", ".inc", ".env")))

@@ -2,7 +2,7 @@
 
 import re
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import pairwise
 from pathlib import PurePosixPath
@@ -21,12 +21,15 @@ _OPTION_WITH_VALUE = re.compile(r"(?!--no-|--(?:insecure|debug|quiet)$)-[^=]*+")
 
 def image_name(container: Container) -> str:
     """Returns the last component of the image's name, without its tag or digest."""
-    return container.image.partition("@")[0].rpartition("/")[2].partition(":")[0].lower()
+    without_digest, _, _ = container.image.partition("@")
+    _, _, name_and_tag = without_digest.rpartition("/")
+    name, _, _ = name_and_tag.partition(":")
+    return name.lower()
 
 
 def is_job_target(container: Container, *, is_kafka: bool) -> bool:
     """Returns whether a container may be a Kafka broker, or else a server of S3, SQS or SNS."""
-    aws = (
+    aws_replacers = (
         _replace_minio,
         _replace_s3mock,
         _replace_elasticmq,
@@ -34,11 +37,13 @@ def is_job_target(container: Container, *, is_kafka: bool) -> bool:
         replace_aws_emulator,
         _IMAGES["moto"],
     )
-    return _find_replacer(container) in ((replace_kafka,) if is_kafka else aws) and not _runs_only_tools(container)
+    replacers = (replace_kafka,) if is_kafka else aws_replacers
+    return _find_replacer(container) in replacers and not _runs_only_tools(container)
 
 
 def _find_replacer(container: Container) -> Callable[[Container], Replacement] | None:
-    return next((each for pattern, each in _IMAGES.items() if re.fullmatch(pattern, image_name(container))), None)
+    name = image_name(container)
+    return next((replacer for pattern, replacer in _IMAGES.items() if re.fullmatch(pattern, name)), None)
 
 
 def replace_container(container: Container) -> Replacement | None:
@@ -72,14 +77,16 @@ def _replace_setup_job(container: Container, program: str) -> Replacement:
 
 def _name_command(words: Sequence[str]) -> list[str]:
     """Returns a command's first words, without URLs, options, and words that may be an option's value."""
-    return [
-        word
-        for previous, word in pairwise(["", *words])
-        if "://" not in word and not word.startswith("-") and not _OPTION_WITH_VALUE.fullmatch(previous)
-    ][:3]
+    name_words = []
+    for previous, word in pairwise(["", *words]):
+        is_url_or_option = "://" in word or word.startswith("-")
+        if not is_url_or_option and not _OPTION_WITH_VALUE.fullmatch(previous):
+            name_words.append(word)
+    return name_words[:3]
 
 
 def _serve(service: str, name: str, port: int, container: Container, note: str = "") -> Replacement:
+    """Returns the replacement of a container that serves one `port`, which is the standard port `name` of `service`."""
     return Replacement([service], {name: container.published(port)}, {name: port}, notes=[note] if note else [])
 
 
@@ -89,19 +96,10 @@ def _port_number(text: str, default: int) -> int:
 
 def _replace_redis(container: Container) -> Replacement:
     variables = {re.sub("^VALKEY_", "REDIS_", name): value for name, value in container.environment.items()}
-    first = next(iter(container.command), "")
-    program = "redis-server" if first.startswith("-") or first.endswith(".conf") else ""
-    words = [
-        word for command in simple_commands(container, program) for each in command for word in _split_option(each)
-    ]
-    for name in ("REDIS_ARGS", "REDIS_EXTRA_FLAGS"):
-        words += variables.get(name, "").split()
-    words += _redis_conf_as_arguments(container, words)
-    if (
-        "--sentinel" in words
-        or option(words, "--cluster-enabled") == "yes"
-        or re.search("cluster|sentinel", " ".join([image_name(container), *words[:1]]))
-    ):
+    words = _redis_arguments(container, variables)
+    image_and_program = " ".join([image_name(container), *words[:1]])
+    is_clustered = "--sentinel" in words or option(words, "--cluster-enabled") == "yes"
+    if is_clustered or re.search("cluster|sentinel", image_and_program):
         raise NotReplaceable("the cache serves Cluster and Sentinel clients, but only on the ports in `orrery env`")
     if option(words, "--tls-port"):
         raise NotReplaceable("its clients use TLS, which needs `orrery up --secure`")
@@ -110,23 +108,45 @@ def _replace_redis(container: Container) -> Replacement:
     port = _port_number(option(words, "--port") or variables.get("REDIS_PORT_NUMBER", ""), 6379)
     has_modules = image_name(container).startswith(("redis-stack", "redismod")) or "--loadmodule" in words
     result = _serve("redis", "redis", port, container, "Orrery has no Redis modules" if has_modules else "")
-    if dropped := [name for name in _REDIS_BEHAVIOR if option(words, f"--{name}") not in ("", "noeviction")]:
+    dropped = [name for name in _REDIS_BEHAVIOR if option(words, f"--{name}") not in ("", "noeviction")]
+    if dropped:
         result.notes.append(f"not converted: {', '.join(dropped)}; run CONFIG SET in `commands` in [create]")
-    # Only Bitnami's images read REDIS_PASSWORD. A shell command can also refer to it.
-    password = option(words, "--requirepass") or (
-        variables.get("REDIS_PASSWORD") if "bitnami" in container.image else ""
-    )
-    if reference := re.fullmatch(r"\$\{?(\w+)\}?", password or ""):
-        password = container.environment.get(reference[1], "")
-    is_computed = not reference and password in words and re.search(r"\$[({]|`", password or "")
-    has_source = "REDIS_PASSWORD_FILE" in variables or any("requirepass" in w or w == "--include" for w in words)
-    if is_computed or (not password and has_source):
-        result.notes.append("its password, if it has one, is not converted; set `cache.password` in [settings]")
-    elif password:
-        result.settings["cache.password"] = password
+    _convert_redis_password(container, variables, words, result)
     if databases := _port_number(option(words, "--databases"), 0):
         result.settings["cache.databases"] = databases
     return result
+
+
+def _redis_arguments(container: Container, variables: Mapping[str, str]) -> list[str]:
+    """Returns the words of the container's commands, then the arguments from variables and the configuration file."""
+    first = next(iter(container.command), "")
+    program = "redis-server" if first.startswith("-") or first.endswith(".conf") else ""
+    words = []
+    for command in simple_commands(container, program):
+        for word in command:
+            words += _split_option(word)
+    for name in ("REDIS_ARGS", "REDIS_EXTRA_FLAGS"):
+        words += variables.get(name, "").split()
+    return words + _redis_conf_as_arguments(container, words)
+
+
+def _convert_redis_password(
+    container: Container, variables: Mapping[str, str], words: list[str], into: Replacement
+) -> None:
+    password = option(words, "--requirepass")
+    if not password and "bitnami" in container.image:  # Only Bitnami's images read REDIS_PASSWORD.
+        password = variables.get("REDIS_PASSWORD", "")
+    is_computed = False
+    if reference := re.fullmatch(r"\$\{?(\w+)\}?", password):  # A shell command refers to a variable.
+        password = container.environment.get(reference[1], "")
+    elif password in words:
+        is_computed = re.search(r"\$[({]|`", password) is not None
+    may_set_password = any("requirepass" in word or word == "--include" for word in words)
+    has_unread_source = "REDIS_PASSWORD_FILE" in variables or may_set_password
+    if is_computed or (not password and has_unread_source):
+        into.notes.append("its password, if it has one, is not converted; set `cache.password` in [settings]")
+    elif password:
+        into.settings["cache.password"] = password
 
 
 def _split_option(word: str) -> list[str]:
@@ -147,7 +167,10 @@ def _redis_conf_as_arguments(container: Container, words: list[str]) -> list[str
                 directives = [shlex.split(line) for line in lines if line.strip()[:1].isalpha()]
             except (OperatorError, ValueError) as error:
                 raise NotReplaceable(f"its configuration file is unreadable: {error}") from error
-            return [word for name, *values in reversed(directives) for word in (f"--{name.lower()}", *values)]
+            arguments = []
+            for name, *values in reversed(directives):
+                arguments += [f"--{name.lower()}", *values]
+            return arguments
     return []
 
 
@@ -156,9 +179,11 @@ def _replace_minio(container: Container) -> Replacement:
     commands = simple_commands(container)
     words = [word for command in commands for word in command]
     address = option(words, "--address") or variables.get("MINIO_ADDRESS") or variables.get("MINIO_API_PORT_NUMBER", "")
-    result = _serve("s3", "s3", _port_number(address.rpartition(":")[2], 9000), container)
+    _, _, port_text = address.rpartition(":")
+    result = _serve("s3", "s3", _port_number(port_text, 9000), container)
     # The nodes of a distributed MinIO all list the URLs of the drives.
-    result.cluster = " ".join(word for each in commands if "server" in each for word in each if "://" in word)
+    server_words = [word for command in commands if "server" in command for word in command]
+    result.cluster = " ".join(word for word in server_words if "://" in word)
     access_key = variables.get("MINIO_ROOT_USER") or variables.get("MINIO_ACCESS_KEY")
     secret_key = variables.get("MINIO_ROOT_PASSWORD") or variables.get("MINIO_SECRET_KEY")
     if access_key and secret_key:
@@ -166,23 +191,31 @@ def _replace_minio(container: Container) -> Replacement:
     # MinIO allows all origins by default. Development mode has no authentication, so only local ones get that default.
     origins = listed_origins(variables.get("MINIO_API_CORS_ALLOW_ORIGIN", ""))
     result.settings["dev.allowed_origins"] = origins or ["http://localhost:*", "http://127.0.0.1:*"]
-    if domains := variables.get("MINIO_DOMAIN", "").lower().replace(",", " ").split():
+    domains = variables.get("MINIO_DOMAIN", "").lower().replace(",", " ").split()
+    if domains:
         result.domains = domains
         result.settings["objects.domains"] = list(dict.fromkeys([*domains, "s3.localhost", "localhost"]))
-        result.settings["dev.allowed_hosts"] = [host for each in domains for host in (each, f"*.{each}")]
-    listed = variables.get("MINIO_DEFAULT_BUCKETS", "") if "bitnami" in container.image else ""
-    for bucket in listed.replace(";", " ").replace(",", " ").split():
-        name, _, policy = bucket.partition(":")
-        if add_bucket(result, name) and policy not in ("", "none"):
-            note_grant(result, name)
+        result.settings["dev.allowed_hosts"] = [host for domain in domains for host in (domain, f"*.{domain}")]
+    if "bitnami" in container.image:
+        _convert_default_buckets(variables.get("MINIO_DEFAULT_BUCKETS", ""), result)
     for command in commands:
-        if command[0] == "mkdir":  # MinIO serves each folder of its data directory as a bucket.
-            for path in map(PurePosixPath, command[1:]):
+        program, *arguments = command
+        if program == "mkdir":  # MinIO serves each folder of its data directory as a bucket.
+            for path in map(PurePosixPath, arguments):
                 if str(path.parent) in words and not path.name.startswith("."):
                     add_bucket(result, path.name)
-        elif command[0] == "mc" and not convert_command(command, result):
+        elif program == "mc" and not convert_command(command, result):
             result.notes.append(f"`{' '.join(command[:3])}` is not converted")
     return result
+
+
+def _convert_default_buckets(text: str, into: Replacement) -> None:
+    """Adds the buckets of Bitnami's MINIO_DEFAULT_BUCKETS, a list of `NAME[:POLICY]`."""
+    for bucket in text.replace(";", " ").replace(",", " ").split():
+        name, _, policy = bucket.partition(":")
+        is_added = add_bucket(into, name)
+        if is_added and policy not in ("", "none"):
+            note_grant(into, name)
 
 
 def _replace_s3mock(container: Container) -> Replacement:

@@ -23,20 +23,31 @@ def find_other_target(
     If a server of the job's kind stays in compose, the job must name only replaced ones, and at least one.
     """
     hosts = _named_hosts(job)
-    own = {host for container in replaced for host in container.host_names}
+    replaced_hosts = {host for container in replaced for host in container.host_names}
     for container in kept:
         if hosts.intersection(container.host_names) and not image_name(container).endswith("zookeeper"):
             return container.name
-    if external := [host for host in hosts - own if "." in host and not host.endswith(_LOCAL_HOSTS)]:
+    unreplaced_hosts = hosts - replaced_hosts
+    external = [host for host in unreplaced_hosts if "." in host and not host.endswith(_LOCAL_HOSTS)]
+    if external:
         return min(external)
-    rivals = (container.name for container in kept if is_job_target(container, is_kafka=is_kafka))
-    return "" if hosts and hosts <= own else next(rivals, "")
+    if hosts and not unreplaced_hosts:
+        return ""
+    return next((container.name for container in kept if is_job_target(container, is_kafka=is_kafka)), "")
 
 
 def _named_hosts(job: Container) -> set[str]:
     """Returns the hosts in a job's commands, and in the variables that the commands or their programs read."""
-    script = " ".join(word for words in simple_commands(job) if words[0] != "echo" for word in words)
-    used = [value for name, value in job.environment.items() if name in script or name.startswith(_ENDPOINT_VARIABLES)]
-    hosts = {found[1] or found[2] for found in _HOST.finditer(" ".join([script, *used]))}
-    hosts |= {job.environment.get(name, "") for name in re.findall(r"://\$\{?(\w++)", script)}
-    return {job.links.get(host, host) for host in (*hosts, job.network_of)} - {""}
+    commands = [" ".join(words) for words in simple_commands(job) if words[0] != "echo"]
+    script = " ".join(commands)
+    values = [
+        value for name, value in job.environment.items() if name in script or name.startswith(_ENDPOINT_VARIABLES)
+    ]
+    hosts = {job.network_of}
+    for match in _HOST.finditer(" ".join([script, *values])):
+        url_host, address_host = match.groups()
+        hosts.add(url_host or address_host)
+    for name in re.findall(r"://\$\{?(\w++)", script):  # The host of a URL can be a variable.
+        hosts.add(job.environment.get(name, ""))
+    without_aliases = {job.links.get(host, host) for host in hosts}
+    return without_aliases - {""}

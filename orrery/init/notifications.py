@@ -31,12 +31,16 @@ class Listener(NamedTuple):
     def find_port(self, container: Container, *, is_old: bool) -> int:
         """Returns the configured port in the container, or else the default that it publishes."""
         words = [word for command in simple_commands(container, "server") for word in command]
-        for text in (*(option(words, each) for each in self.options), container.environment.get(self.variable, "")):
-            port = text.rpartition(":")[2]
+        addresses = [option(words, name) for name in self.options]
+        addresses.append(container.environment.get(self.variable, ""))
+        for address in addresses:
+            _, _, port = address.rpartition(":")
             if re.fullmatch(r"[0-9]{1,5}", port):
                 return int(port)
-        published = (inner for _, inner in container.ports if inner in self.defaults)
-        return next(published, self.defaults[-1 if is_old else 0])
+        for _, container_port in container.ports:
+            if container_port in self.defaults:
+                return container_port
+        return self.defaults[-1] if is_old else self.defaults[0]
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,12 +51,13 @@ class MailCatcher:
     smtp: Listener
     http: Listener
     old_images: str = "(?!)"
-    """A pattern for the images that have the older ports."""
+    """A pattern for the images that have the older ports. The default never matches."""
 
     def __call__(self, container: Container) -> Replacement:
         """Returns the replacement of a container that runs this server."""
         is_old = re.search(self.old_images, container.image) is not None
-        smtp, http = (each.find_port(container, is_old=is_old) for each in (self.smtp, self.http))
+        smtp = self.smtp.find_port(container, is_old=is_old)
+        http = self.http.find_port(container, is_old=is_old)
         result = Replacement(["mail"], {"smtp": container.published(smtp)}, {"smtp": smtp})
         web_ports = [port for port in container.published(http) if port not in _PRIVILEGED_PORTS]
         if web_ports or self is MAILPIT:
@@ -98,14 +103,20 @@ def _convert_mailpit(container: Container, into: Replacement) -> None:
     words = [word for command in simple_commands(container, "server") for word in command]
     limit = option(words, "--max") or container.environment.get("MP_MAX_MESSAGES", "")
     if re.fullmatch(r"[0-9]{1,9}", limit):
-        into.settings["notifications.mail.messages_max"] = min(int(limit) or MESSAGES_MAX, MESSAGES_MAX)
-        if not 0 < int(limit) <= MESSAGES_MAX:
+        messages_max = int(limit)
+        if not 0 < messages_max <= MESSAGES_MAX:
+            messages_max = MESSAGES_MAX
             into.notes.append(f"the inbox keeps at most {MESSAGES_MAX:,} messages")
-    names = {name: name for name in container.environment}
-    for name in (word.partition("=")[0] for word in words if word.startswith("--")):
-        names[name] = f"MP_{name[2:].upper().replace('-', '_')}"
-    if names := {name: variable for name, variable in names.items() if _MAILPIT_FEATURES.fullmatch(variable)}:
-        into.notes.append(f"not converted: {', '.join(names)}")
+        into.settings["notifications.mail.messages_max"] = messages_max
+    # An option such as `--max-age` is recognized by its equivalent variable, `MP_MAX_AGE`.
+    variable_by_name = {name: name for name in container.environment}
+    for word in words:
+        if word.startswith("--"):
+            name, _, _ = word.partition("=")
+            variable_by_name[name] = "MP_" + name.removeprefix("--").upper().replace("-", "_")
+    unconverted = [name for name, variable in variable_by_name.items() if _MAILPIT_FEATURES.fullmatch(variable)]
+    if unconverted:
+        into.notes.append(f"not converted: {', '.join(unconverted)}")
 
 
 def _describe_differences(container: Container, part: Replacement, name: str) -> Iterator[str]:
@@ -114,9 +125,11 @@ def _describe_differences(container: Container, part: Replacement, name: str) ->
     if any(map(_RELAY_SETTING.search, (*container.environment, *options))):
         yield "Orrery never relays mail"
     served = {port for ports in part.ports.values() for port in ports}
-    if served and (others := [str(host) for host, _ in container.ports if host not in served]):
-        yield f"these published ports are not served: {', '.join(others[:8])}"
-    if (port := min((*part.ports["smtp"], part.container_ports["smtp"]))) in _PRIVILEGED_PORTS:
+    unserved = [str(host_port) for host_port, _ in container.ports if host_port not in served]
+    if served and unserved:
+        yield f"these published ports are not served: {', '.join(unserved[:8])}"
+    port = min([*part.ports["smtp"], part.container_ports["smtp"]])
+    if port in _PRIVILEGED_PORTS:
         yield f"only root may be able to listen on port {port}; if `ports` has it, use 1025 there and in the clients"
 
 

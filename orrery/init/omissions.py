@@ -13,14 +13,20 @@ _NOT_A_CREDENTIAL = re.compile(r"AWS_|ALLOW_|LOCALSTACK_")
 
 def describe_omissions(container: Container, part: Replacement) -> Iterator[str]:
     """Yields a note for each kind of omission."""
-    if unread := [key for key in dict.fromkeys(container.unread) if key not in part.converted]:
+    unread = [key for key in dict.fromkeys(container.unread) if key not in part.converted]
+    if unread:
         yield f"these keys are not read: {', '.join(unread)}"
     if not part.services:
         return
-    used = {"", *map(str, part.settings.values()), *part.environment.values()}
-    names = [name for name, value in container.environment.items() if value not in used and name not in part.converted]
-    if names := [name for name in names if _AUTHENTICATION.search(name) and not _NOT_A_CREDENTIAL.match(name)]:
-        yield f"its authentication is not converted: {', '.join(names)}"
+    converted_values = {*map(str, part.settings.values()), *part.environment.values()}
+    credentials = []
+    for name, value in container.environment.items():
+        is_converted = value in converted_values or name in part.converted
+        is_credential = _AUTHENTICATION.search(name) and not _NOT_A_CREDENTIAL.match(name)
+        if value and is_credential and not is_converted:
+            credentials.append(name)
+    if credentials:
+        yield f"its authentication is not converted: {', '.join(credentials)}"
     if container.ports and not any(part.ports.values()):
         published = ", ".join(str(host) for host, _ in container.ports[:8])
         yield f"its published ports are not served: {published}; if clients use one, add it to `ports`"

@@ -54,7 +54,7 @@ def make_plan(project: ComposeProject) -> Plan:
     plan = Plan()
     jobs = {}
     # Of two servers of one kind, the one that programs on the host can reach is replaced.
-    for container in sorted(project.containers.values(), key=lambda each: not (each.ports or each.uses_host_network)):
+    for container in sorted(project.containers.values(), key=_is_unreachable_from_host):
         try:
             replacement = replace_container(container)
             if replacement is None:
@@ -69,18 +69,7 @@ def make_plan(project: ComposeProject) -> Plan:
             plan.kept[container.name] = _hide_private_words(project, str(reason))
     _replace_load_balancers(plan, project)
     _replace_database_tools(plan, project)
-    served = set(plan.total.services)
-    if "sns" in served:
-        served.add("sqs")  # SNS needs the broker.
-    for name, job in jobs.items():
-        needs = {"s3": job.buckets, "sqs": job.queues, "kafka": job.topics, "sns": job.sns_topics}
-        replaced, kept = ([project.containers[each] for each in names] for names in (plan.replaced, plan.kept))
-        if server := find_other_target(project.containers[name], replaced, kept, is_kafka=bool(job.topics)):
-            plan.kept[name] = f"it may set up {server}"
-        elif any(needs.values()) and all(each in served for each in needs if needs[each]):
-            _add(plan, project, project.containers[name], job)
-        else:
-            plan.kept[name] = ""
+    _replace_setup_jobs(plan, project, jobs)
     for name, part in plan.replaced.items():
         part.notes += describe_omissions(project.containers[name], part)
     _drop_zookeeper(plan, project)
@@ -90,6 +79,32 @@ def make_plan(project: ComposeProject) -> Plan:
     _choose_ports(plan, project)
     _describe_access(plan)
     return plan
+
+
+def _is_unreachable_from_host(container: Container) -> bool:
+    return not container.ports and not container.uses_host_network
+
+
+def _kept_containers(plan: Plan, project: ComposeProject) -> list[Container]:
+    return [project.containers[name] for name in plan.kept]
+
+
+def _replace_setup_jobs(plan: Plan, project: ComposeProject, jobs: dict[str, Replacement]) -> None:
+    """Replaces each job that creates resources, if it creates them only in servers that are replaced."""
+    served = set(plan.total.services)
+    if "sns" in served:
+        served.add("sqs")  # SNS needs the broker.
+    for name, job in jobs.items():
+        resources = {"s3": job.buckets, "sqs": job.queues, "kafka": job.topics, "sns": job.sns_topics}
+        needed_services = {service for service, created in resources.items() if created}
+        replaced = [project.containers[other] for other in plan.replaced]
+        kept = _kept_containers(plan, project)
+        if server := find_other_target(project.containers[name], replaced, kept, is_kafka=bool(job.topics)):
+            plan.kept[name] = f"it may set up {server}"
+        elif needed_services and needed_services <= served:
+            _add(plan, project, project.containers[name], job)
+        else:
+            plan.kept[name] = ""
 
 
 def _describe_access(plan: Plan) -> None:
@@ -111,7 +126,8 @@ def _describe_access(plan: Plan) -> None:
 
 def _require_active_profile(project: ComposeProject, container: Container) -> None:
     active = project.variables.get("COMPOSE_PROFILES", "").split(",")
-    if container.profiles and not {"*", *container.profiles}.intersection(active):
+    is_active = "*" in active or any(profile in active for profile in container.profiles)
+    if container.profiles and not is_active:
         raise NotReplaceable(f"its profile is not active; COMPOSE_PROFILES={container.profiles[0]} includes it")
 
 
@@ -123,12 +139,25 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
             if not part.cluster or part.cluster != earlier.cluster:
                 raise NotReplaceable(f"it would share its data with {name}")
             is_replicated = "kafka" in part.services
-        elif common := [each for each in part.services if each in earlier.services]:
-            part.notes.append(f"it shares its {' and '.join(common)} data with {name}")
+        else:
+            common_services = [service for service in part.services if service in earlier.services]
+            if common_services:
+                part.notes.append(f"it shares its {' and '.join(common_services)} data with {name}")
         if shared := _host_ports(earlier) & _host_ports(part):
             raise NotReplaceable(f"{name} also publishes port {min(shared)}")
     if part.databases:
         postgres.share_server(plan.replaced, part)
+    _remove_unusable_values(plan, project, part)
+    if container.missing:
+        part.notes.append(f"not set or not found: {', '.join(dict.fromkeys(container.missing))}")
+    plan.replaced[container.name] = part
+    _merge_into_total(plan.total, part)
+    if is_replicated:
+        plan.total.profile = "standard"  # Applications create topics with as many replicas as there are brokers.
+
+
+def _remove_unusable_values(plan: Plan, project: ComposeProject, part: Replacement) -> None:
+    """Removes invalid values and possible secrets. Notes the remaining values that are not in a compose file."""
     # Keys from outside the compose file may be real ones, and development mode accepts any.
     if not all(_is_public(project, str(part.settings.get(key, ""))) for key in _AWS_KEYS):
         part.settings = {key: value for key, value in part.settings.items() if key not in _AWS_KEYS}
@@ -141,14 +170,12 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
             part.notes.append(f"{name} is not copied, because {reason}")
         elif not _is_public(project, value) and not is_reference(value):
             part.notes.append(f"the value of {name} is not in the compose file, but is now in the project file")
-    if container.missing:
-        part.notes.append(f"not set or not found: {', '.join(dict.fromkeys(container.missing))}")
-    plan.replaced[container.name] = part
-    total = plan.total
-    total.services += [each for each in part.services if each not in total.services]
+
+
+def _merge_into_total(total: Replacement, part: Replacement) -> None:
+    """Adds a container's replacement to the project. Earlier variables and settings take precedence."""
+    total.services += [service for service in part.services if service not in total.services]
     total.init += part.init
-    if is_replicated:
-        total.profile = "standard"  # Applications create topics with as many replicas as there are brokers.
     for name, options in part.buckets.items():
         total.buckets.setdefault(name, {}).update(options)
     total.roles |= part.roles
@@ -158,8 +185,10 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
     for name, topic in part.sns_topics.items():
         merged = total.sns_topics.setdefault(name, {})
         earlier = merged.get("subscriptions", [])
-        entries = [*earlier, *(each for each in topic.get("subscriptions", ()) if each not in earlier)]
-        merged |= topic | ({"subscriptions": entries} if entries else {})
+        added = [entry for entry in topic.get("subscriptions", ()) if entry not in earlier]
+        merged |= topic
+        if earlier or added:
+            merged["subscriptions"] = [*earlier, *added]
     total.environment |= {name: value for name, value in part.environment.items() if name not in total.environment}
     total.settings |= {name: value for name, value in part.settings.items() if name not in total.settings}
 
@@ -167,24 +196,31 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
 def _drop_invalid_values(part: Replacement) -> None:
     """Replaces each setting and resource that Orrery would reject with a note."""
     for name, value in list(part.settings.items()):
-        if name in part.settings and (problem := _find_problem(f"[settings]\n{to_toml_line(name, value)}")):
+        if name not in part.settings:  # It was dropped together with the other AWS key.
+            continue
+        if problem := _find_problem(f"[settings]\n{to_toml_line(name, value)}"):
             part.notes.append(f"not converted: {problem}")
             dropped_names = _AWS_KEYS if name in _AWS_KEYS else [name]
             for dropped_name in dropped_names:
                 del part.settings[dropped_name]
     for kind, named in part.resources.items():
         for name, options in list(named.items()):
-            entries = {kind: [{"name": name, **options}]} | ({"queues": [*part.queues]} if kind == "sns_topics" else {})
+            entries: dict[str, object] = {kind: [{"name": name, **options}]}
+            if kind == "sns_topics":  # Subscriptions refer to the queues.
+                entries["queues"] = list(part.queues)
             if problem := _find_problem(to_toml_line("create", entries)):
                 part.notes.append(f"not created: {problem}")
                 del named[name]
 
 
 def _find_problem(table: str) -> str:
+    """Returns the reason why a project file with `table` is invalid, or an empty string."""
+    all_services = to_toml_line("services", list(SERVICES))
     try:
-        validate_resources(parse_project(f"{to_toml_line('services', list(SERVICES))}\n{table}"))
+        validate_resources(parse_project(f"{all_services}\n{table}"))
     except OperatorError as error:
-        return str(error).partition(": ")[2]
+        _, _, reason = str(error).partition(": ")
+        return reason
     return ""
 
 
@@ -194,8 +230,11 @@ def _host_ports(part: Replacement) -> set[int]:
 
 def _is_public(project: ComposeProject, value: str) -> bool:
     """Returns whether a value is written in a compose file, which is normally committed, unlike `.env`."""
-    forms = (value, value.replace("'", "''"), value.replace("\\", "\\\\").replace('"', '\\"'))  # YAML's quoting.
-    return any(form in text or form.replace("$", "$$") in text for form in forms for text in project.texts)
+    single_quoted = value.replace("'", "''")
+    double_quoted = value.replace("\\", "\\\\").replace('"', '\\"')
+    forms = [value, single_quoted, double_quoted]
+    forms += [form.replace("$", "$$") for form in forms]  # Compose's escape for interpolation.
+    return any(form in text for form in forms for text in project.texts)
 
 
 def _hide_private_words(project: ComposeProject, reason: str) -> str:
@@ -211,24 +250,22 @@ def _reason_to_omit(plan: Plan, project: ComposeProject, name: str, value: str, 
     """Returns why a variable must not be written to `[env]`, or an empty string."""
     if not is_variable_name(name) or name in (*KEYS, *CREATE_KEYS):
         return "[env] does not accept its name"
-    secrets = [found[1] or found[0] for found in _EMBEDDED_SECRET.finditer(value)]
-    secrets += [value] if _SECRET_NAME.search(name) and not is_address else []
-    if any(each not in plan.total.passwords and not _is_public(project, each) for each in secrets):
-        return "it may contain a secret that is not in the compose file"
+    secrets = [match[1] or match[0] for match in _EMBEDDED_SECRET.finditer(value)]
+    if _SECRET_NAME.search(name) and not is_address:
+        secrets.append(value)
+    for secret in secrets:
+        if secret not in plan.total.passwords and not _is_public(project, secret):
+            return "it may contain a secret that is not in the compose file"
     return ""
 
 
 def _drop_zookeeper(plan: Plan, project: ComposeProject) -> None:
-    servers = [
-        project.containers[name] for name in plan.kept if image_name(project.containers[name]).endswith("zookeeper")
-    ]
-    others = [each for name in plan.kept if (each := project.containers[name]) not in servers]
-    is_used = any(
-        mentions(other, server)
-        for other in others
-        for server in servers
-        if other.is_application or plan.kept[other.name]
-    )
+    """Drops ZooKeeper if Kafka is replaced, unless an application or a container with a reason to stay uses it."""
+    kept = _kept_containers(plan, project)
+    servers = [container for container in kept if image_name(container).endswith("zookeeper")]
+    others = [container for container in kept if container not in servers]
+    clients = [container for container in others if container.is_application or plan.kept[container.name]]
+    is_used = any(mentions(client, server) for client in clients for server in servers)
     if "kafka" in plan.total.services and not is_used:
         for server in servers:
             del plan.kept[server.name]
@@ -237,10 +274,11 @@ def _drop_zookeeper(plan: Plan, project: ComposeProject) -> None:
 
 def _replace_load_balancers(plan: Plan, project: ComposeProject) -> None:
     """Gives a replaced cluster the published port of a load balancer that depends only on its containers."""
-    for balancer in [project.containers[name] for name in plan.kept]:
+    for balancer in _kept_containers(plan, project):
         parts = [plan.replaced.get(name, Replacement()) for name in balancer.depends_on]
         clusters = {part.cluster for part in parts}
-        if image_name(balancer) not in _LOAD_BALANCERS or len(clusters) != 1 or "" in clusters:
+        has_one_cluster = len(clusters) == 1 and "" not in clusters
+        if image_name(balancer) not in _LOAD_BALANCERS or not has_one_cluster:
             continue
         ports = {name: balancer.published(port) for name, port in parts[0].container_ports.items()}
         if all(ports.values()):
@@ -255,7 +293,7 @@ def _replace_database_tools(plan: Plan, project: ComposeProject) -> None:
     servers = [project.containers[name] for name, part in plan.replaced.items() if postgres.SERVICE in part.services]
     if not servers:
         return
-    for tool in [project.containers[name] for name in plan.kept]:
+    for tool in _kept_containers(plan, project):
         if image_name(tool) in _DATABASE_CONSOLES:
             plan.kept[tool.name] = "it cannot reach PostgreSQL from its container; `orrery env` prints the login"
             continue
@@ -280,18 +318,19 @@ def _keep_minio_rules(plan: Plan, project: ComposeProject) -> None:
     settings = plan.total.settings
     settings["objects.dialect"] = "minio"
     # A job that was not converted can create further keys, which only development mode would accept.
-    has_setup = any(image_name(project.containers[name]) in _MINIO_IMAGES for name in plan.kept) or any(
-        command[0] == "mc" and "admin" in command
-        for container in project.containers.values()
-        for command in simple_commands(container)
-    )
-    if all(key in settings for key in _AWS_KEYS) and not has_setup:
+    keeps_minio_job = any(image_name(container) in _MINIO_IMAGES for container in _kept_containers(plan, project))
+    may_create_keys = keeps_minio_job or any(map(_runs_mc_admin, project.containers.values()))
+    if all(key in settings for key in _AWS_KEYS) and not may_create_keys:
         settings["dev.any_credentials"] = False
+
+
+def _runs_mc_admin(container: Container) -> bool:
+    return any(words[0] == "mc" and "admin" in words for words in simple_commands(container))
 
 
 def _connect_application(plan: Plan, project: ComposeProject, client: Container) -> None:
     """Records which replaced containers a container uses, and gives an application their local addresses."""
-    containers = {name: each.seen_from(client) for name, each in project.containers.items()}
+    containers = {name: container.seen_from(client) for name, container in project.containers.items()}
     servers = [(containers[name], part) for name, part in plan.replaced.items() if part.services]
     used = [server.name for server, _ in servers if mentions(client, server)]
     if used and not plan.kept[client.name]:
@@ -301,32 +340,52 @@ def _connect_application(plan: Plan, project: ComposeProject, client: Container)
     published = _published_ports(plan, project)
     environment = plan.total.environment
     notes = []
-    services = [service_name(each) for each in plan.total.services]
+    services = [service_name(service) for service in plan.total.services]
     converted: dict[str, str] = {}
     for server, part in servers:
-        converted |= convert_variables(client, server, part) if postgres.SERVICE in part.services else {}
+        if postgres.SERVICE in part.services:
+            converted |= convert_variables(client, server, part)
     for name, value in client.environment.items():
         if name in converted:
             notes.append(_copy_variable(plan, project, client, name, converted[name]))
             continue
-        try:
-            local = rewrite_addresses(name, value, servers, published)
-            note = "" if local == value else _copy_variable(plan, project, client, name, local)
-        except ForeignPortError as error:
-            note = f"{name} is not copied, because {error}; set it in [env] from a variable of `orrery env`"
-        if name in environment:
-            for part in (part for server, part in servers if value in server.host_names):
-                note = _copy_port(plan, client, name, find_port_variables(client, part)) or note
-        elif not note and (near := [each.name for each, _ in servers if may_have_address(name, value, each)]):
-            note = f"{name} is not copied; if it is an address of {near[0]}, set it in [env]"
-        notes.append(note)
-        if name in environment or not without_redirections({name: value}, services):
-            notes += [
-                f"{client.name}'s {name} names {each}, which stays in compose, but Orrery sets or removes that variable"
-                for each in plan.kept
-                if has_address(name, value, containers[each])
-            ]
+        notes.append(_convert_address(plan, project, client, name, servers, published))
+        is_overridden = name in environment or not without_redirections({name: value}, services)
+        if not is_overridden:
+            continue
+        for kept in plan.kept:
+            if has_address(name, value, containers[kept]):
+                subject = f"{client.name}'s {name}"
+                notes.append(
+                    f"{subject} names {kept}, which stays in compose, but Orrery sets or removes that variable"
+                )
     plan.total.notes += [note for note in dict.fromkeys(notes) if note and note not in plan.total.notes]
+
+
+def _convert_address(
+    plan: Plan,
+    project: ComposeProject,
+    client: Container,
+    name: str,
+    servers: list[tuple[Container, Replacement]],
+    published: set[int],
+) -> str:
+    """Copies a variable to `[env]` if it has the address of a replaced server. Returns a note or an empty string."""
+    value = client.environment[name]
+    try:
+        local = rewrite_addresses(name, value, servers, published)
+        note = "" if local == value else _copy_variable(plan, project, client, name, local)
+    except ForeignPortError as error:
+        note = f"{name} is not copied, because {error}; set it in [env] from a variable of `orrery env`"
+    if name in plan.total.environment:
+        for server, part in servers:
+            if value in server.host_names:  # The value is a bare host, so another variable may have the port.
+                note = _copy_port(plan, client, name, find_port_variables(client, part)) or note
+    elif not note:
+        for server, _ in servers:
+            if may_have_address(name, value, server):
+                return f"{name} is not copied; if it is an address of {server.name}, set it in [env]"
+    return note
 
 
 def _copy_variable(plan: Plan, project: ComposeProject, client: Container, name: str, local: str) -> str:
@@ -367,18 +426,26 @@ def _choose_ports(plan: Plan, project: ComposeProject) -> None:
     taken = _published_ports(plan, project)
     for part in plan.replaced.values():
         for name, numbers in part.ports.items():
-            unpublished = [] if numbers or part.container_ports[name] in taken else [part.container_ports[name]]
-            wanted[name] = list(dict.fromkeys([*wanted.get(name, []), *numbers, *unpublished]))
-            taken.update(unpublished)
+            chosen = numbers
+            if not numbers:
+                container_port = part.container_ports[name]
+                if container_port not in taken:  # An unpublished port keeps its number, if that is free.
+                    chosen = [container_port]
+                    taken.add(container_port)
+            wanted[name] = list(dict.fromkeys([*wanted.get(name, []), *chosen]))
     served = _served_port_names(plan.total.services)
     for name, default in DEFAULT_PORTS.items():
-        numbers = wanted.get(name, [] if default in taken else [default])
+        fallback = [] if default in taken else [default]
+        numbers = wanted.get(name, fallback)
         if name in served and numbers != [default]:
             plan.total.ports[name] = numbers
 
 
 def _served_port_names(services: list[str]) -> set[str]:
     """Returns the names of the standard ports of the services and their dependencies."""
-    specs = [SERVICES[each] for each in services_with_dependencies([service_name(each) for each in services])]
+    requested = [service_name(service) for service in services]
+    specs = [SERVICES[service] for service in services_with_dependencies(requested)]
     names = {port.name for spec in specs for port in spec.standard_ports}
-    return names | ({AWS_PORT_NAME} if any(spec.aws_endpoint for spec in specs) else set())
+    if any(spec.aws_endpoint for spec in specs):
+        names.add(AWS_PORT_NAME)
+    return names

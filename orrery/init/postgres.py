@@ -45,7 +45,7 @@ _PARAMETER_VARIABLES = {
     "POSTGRES_SHARED_PRELOAD_LIBRARIES": "shared_preload_libraries",
 }
 _WITHOUT_EFFECT = re.compile("port|listen_addresses|config_file|wal_level|hot_standby|unix_socket_.*|dynamic_shared_.*")
-_OWN_PARAMETERS = re.compile(
+_RESERVED_PARAMETERS = re.compile(
     r"ssl.*|archive_.*|.*_(file|directory)|include.*|logging_collector|log_(destination|filename)|password_encryption"
     "|synchronous_standby_names|max_wal_senders|max_replication_slots"
 )
@@ -102,16 +102,20 @@ def share_server(earlier: Mapping[str, Replacement], part: Replacement) -> None:
         del database["owner"]
         return
     first_name, first = next(iter(servers.items()))
-    for key, other in servers.items():
+    for other_name, other in servers.items():
         if name in other.databases:
-            raise NotReplaceable(f"it would share the database {name} with {key}")
-        if user in (*other.roles, other.settings.get("postgres.user")):
-            password = other.roles[user].get("password") if user in other.roles else other.settings.get(PASSWORD)
-            if role.get("password", password) != password:
-                raise NotReplaceable(f"it would share the role {user} with {key}, where it has another password")
-            part.roles.pop(user, None)
+            raise NotReplaceable(f"it would share the database {name} with {other_name}")
+        if user in other.roles:
+            password = other.roles[user].get("password")
+        elif user == other.settings.get("postgres.user"):
+            password = other.settings.get(PASSWORD)
+        else:
+            continue
+        if "password" in role and role["password"] != password:
+            raise NotReplaceable(f"it would share the role {user} with {other_name}, where it has another password")
+        part.roles.pop(user, None)
     part.notes.append(f"it shares one server, with its roles and parameters, with {first_name}")
-    differing = [key for key, value in part.settings.items() if first.settings.get(key, value) != value]
+    differing = [key for key, value in part.settings.items() if key in first.settings and first.settings[key] != value]
     if differing:
         part.notes.append(f"not converted, because {first_name} has other values: {', '.join(differing)}")
 
@@ -122,7 +126,8 @@ def _read_variables(container: Container) -> dict[str, str]:
     for name, value in sorted(container.environment.items(), reverse=True):
         base = re.sub("^POSTGRESQL_", "POSTGRES_", name).removesuffix("_FILE")
         if name.startswith("POSTGRES") and name.endswith("_FILE") and value:
-            if (path := container.find_file(value)) is None:
+            path = container.find_file(value)
+            if path is None:
                 raise NotReplaceable(f"{name} names a file that is neither mounted nor a secret with `file`")
             value = _read(path, name).rstrip("\r\n")  # noqa: PLW2901
         if value:
@@ -152,6 +157,7 @@ def _convert_login(container: Container, variables: Mapping[str, str], into: Rep
         into.notes.append(f"unlike in Bitnami's image, {user} is a superuser, and there is no role postgres")
     handled = re.compile(r"POSTGRES(QL)?_(PASS(WORD)?(_FILE)?|HOST_AUTH_METHOD)")
     into.converted += filter(handled.fullmatch, container.environment)
+    # A secret that a variable names, as POSTGRES_PASSWORD_FILE does, counts as converted.
     if set(container.secrets) <= set(container.environment.values()):
         into.converted.append("secrets")
 
@@ -196,7 +202,7 @@ def _parse_server_arguments(arguments: Sequence[str]) -> dict[str, str]:
 
 def _convert_parameters(parameters: Mapping[str, str], into: Replacement) -> None:
     names = [name for name in parameters if not _WITHOUT_EFFECT.fullmatch(name)]
-    dropped = [name for name in names if _OWN_PARAMETERS.fullmatch(name)]
+    dropped = [name for name in names if _RESERVED_PARAMETERS.fullmatch(name)]
     if parameters.get("wal_level", "").lower() == "minimal":
         dropped.append("wal_level")
     dropped += [name for name in names if name.startswith("lc_") and not _has_locale(parameters[name])]
@@ -245,10 +251,12 @@ def _convert_init(container: Container, into: Replacement) -> list[Path]:
         if not PurePosixPath(target).is_relative_to(INIT_FOLDER):
             continue
         is_folder = os.path.isdir(source)  # noqa: PTH112 - it never raises
-        is_script = target == f"{INIT_FOLDER}/{name}" and name.endswith(_SCRIPT_SUFFIXES)
+        runs_in_container = target == f"{INIT_FOLDER}/{name}" and name.endswith(_SCRIPT_SUFFIXES)
+        runs_in_orrery = source.name.endswith(_SCRIPT_SUFFIXES)
+        has_same_effect = not is_folder and runs_in_container == runs_in_orrery
         if not os.path.exists(source):  # noqa: PTH110 - it never raises
             into.notes.append(f"the init path {source} does not exist")
-        elif target == INIT_FOLDER or (not is_folder and is_script == source.name.endswith(_SCRIPT_SUFFIXES)):
+        elif target == INIT_FOLDER or has_same_effect:
             init.append(source)
         else:
             into.notes.append(f"{source} is not in `init`, where it would not have the same effect as at {target}")
@@ -286,7 +294,8 @@ def _adopt_password(init: Sequence[Path], container: Container, into: Replacemen
     password = find_passwords("\n".join(_read_scripts(init)), container.environment).get(user)
     if not password or password == role.get("password"):
         return
-    if re.search(r"[$`\\%]|^md5|^SCRAM-", password):
+    is_computed_or_hashed = re.search(r"[$`\\%]|^md5|^SCRAM-", password)
+    if is_computed_or_hashed:
         into.notes.append(f"an init file changes the password of {user}; write the same password in the project file")
     else:
         role["password"] = password

@@ -27,35 +27,41 @@ _LITERAL_NAME = re.compile(r"[\w.-]{1,255}", re.ASCII)
 
 def simple_commands(container: Container, program: str = "") -> list[list[str]]:
     """Returns the commands that a container runs, each as its words. `program` is the image's own entry point."""
-    words = [*(container.entrypoint or filter(None, [program])), *container.command]
+    default_entrypoint = [program] if program else []
+    words = [*(container.entrypoint or default_entrypoint), *container.command]
+    # A script has the form `SHELL -c SCRIPT`, where `-c` can be the end of several options, as in `-ec`.
     is_script = len(words) > 2 and PurePosixPath(words[0]).name in _SHELLS and words[1].endswith("c")
     try:
         commands = list(_split_script(words[2])) if is_script else [words]
     except ValueError:
         commands = [words]
-    return [[PurePosixPath(each[0]).name, *each[1:]] for each in commands if each]
+    return [[PurePosixPath(path).name, *arguments] for path, *arguments in filter(None, commands)]
 
 
 def _split_script(script: str) -> Iterator[list[str]]:
     """Yields a script's commands without comments and redirections. Raises ValueError for an unclosed quote."""
     script = script.replace("\\\n", " ")
     words: list[str] = []
-    is_target = False
-    at = 0
-    while at < len(script):
-        if (token := _TOKEN.match(script, at)) is None:
+    is_redirection_target = False
+    position = 0
+    while position < len(script):
+        token = _TOKEN.match(script, position)
+        if token is None:
             raise ValueError("unclosed quote")
-        at = token.end()
+        position = token.end()
         if token.lastgroup == "separator":
             yield words
             words = []
         elif token.lastgroup == "redirection":
-            is_target = True
-        # YAML folds a continuation line into an escaped space.
-        elif token.lastgroup == "word" and (word := "".join(shlex.split(token[0])).strip()):
-            if not is_target and (words or word not in _KEYWORDS):
+            is_redirection_target = True
+        elif token.lastgroup == "word":
+            word = "".join(shlex.split(token[0])).strip()
+            if not word:  # YAML folds a continuation line into an escaped space.
+                continue
+            is_leading_keyword = not words and word in _KEYWORDS
+            if not is_redirection_target and not is_leading_keyword:
                 words.append(word)
-            is_target = False
+            is_redirection_target = False
     yield words
 
 
@@ -75,13 +81,14 @@ def options(words: Sequence[str], name: str) -> Iterator[str]:
 
 def convert_command(words: Sequence[str], into: Replacement) -> bool:
     """Adds what a command creates, and returns whether that is the command's whole effect."""
-    if words[0] in _WITHOUT_EFFECT:
+    program = words[0]
+    if program in _WITHOUT_EFFECT:
         return True
-    if words[0] == "mc":
+    if program == "mc":
         return _convert_mc(words, into)
-    if words[0] in ("aws", "awslocal"):
+    if program in ("aws", "awslocal"):
         return _convert_aws(words, into)
-    if words[0].removesuffix(".sh") == "kafka-topics":
+    if program.removesuffix(".sh") == "kafka-topics":
         if "--create" not in words:
             return "--list" in words or "--describe" in words
         return add_topic(into, option(words, "--topic"), option(words, "--partitions"), *options(words, "--config"))
@@ -92,9 +99,10 @@ def convert_command(words: Sequence[str], into: Replacement) -> bool:
 
 def add_bucket(into: Replacement, name: str, **settings: bool) -> bool:
     """Adds a bucket, and returns False instead if the name is not literal, as in a shell loop."""
-    if is_literal := bool(_LITERAL_NAME.fullmatch(name)):
-        into.buckets.setdefault(name, {}).update(settings)
-    return is_literal
+    if not _LITERAL_NAME.fullmatch(name):
+        return False
+    into.buckets.setdefault(name, {}).update(settings)
+    return True
 
 
 def add_topic(into: Replacement, name: str, partitions: str, *config: str) -> bool:
@@ -105,7 +113,8 @@ def add_topic(into: Replacement, name: str, partitions: str, *config: str) -> bo
     if partitions:
         topic["partitions"] = int(partitions)
     if config:
-        topic["config"] = {key: value for key, _, value in (each.partition("=") for each in config)}
+        pairs = [setting.partition("=") for setting in config]
+        topic["config"] = {key: value for key, _, value in pairs}
     return True
 
 
@@ -116,13 +125,14 @@ def note_grant(into: Replacement, bucket: str) -> None:
 
 def _convert_mc(words: Sequence[str], into: Replacement) -> bool:
     arguments = [word for word in words[1:] if not word.startswith("-")]
-    buckets = [word.partition("/")[2].rstrip("/") for word in arguments if "/" in word]
+    buckets = [word.partition("/")[2].rstrip("/") for word in arguments if "/" in word]  # `ALIAS/BUCKET`
     match arguments:
         case ["mb", *_]:
             _note_region(into, option(words, "--region"))
             settings = {"versioning": True} if "--with-versioning" in words else {}
-            is_converted = bool(buckets) and all(add_bucket(into, each, **settings) for each in buckets)
-            return is_converted and {word.partition("=")[0] for word in words if word.startswith("-")} <= _MB_OPTIONS
+            is_converted = bool(buckets) and all(add_bucket(into, bucket, **settings) for bucket in buckets)
+            option_names = {word.partition("=")[0] for word in words if word.startswith("-")}
+            return is_converted and option_names <= _MB_OPTIONS
         case ["rb", *_]:
             for bucket in buckets:
                 into.buckets.pop(bucket, None)
@@ -146,7 +156,11 @@ def _convert_rpk(arguments: Sequence[str], into: Replacement) -> bool:
         if not word.startswith("-"):
             names.append(word)
         elif word != "--if-not-exists":
-            name, _, value = word.partition("=") if word.startswith("--") else (word[:2], "", word[2:].lstrip("="))
+            if word.startswith("--"):
+                name, _, value = word.partition("=")
+            else:  # A short option can have an attached value, as in `-p3` or `-p=3`.
+                name = word[:2]
+                value = word[2:].lstrip("=")
             value = value or next(remaining, "")
             if name in ("-p", "--partitions"):
                 partitions = value
@@ -158,11 +172,15 @@ def _convert_rpk(arguments: Sequence[str], into: Replacement) -> bool:
 
 
 def _convert_aws(words: Sequence[str], into: Replacement) -> bool:
-    if option(words, "--acl") not in ("", "private") or any(word.startswith(("--tags", "--grant-")) for word in words):
+    has_acl = option(words, "--acl") not in ("", "private")
+    has_tags_or_grants = any(word.startswith(("--tags", "--grant-")) for word in words)
+    if has_acl or has_tags_or_grants:
         return False
-    _note_region(into, option(words, "--region") or option(words, "--create-bucket-configuration").partition("=")[2])
+    _, _, location_constraint = option(words, "--create-bucket-configuration").partition("=")
+    _note_region(into, option(words, "--region") or location_constraint)
     if "mb" in words:
-        return add_bucket(into, next((word[5:].rstrip("/") for word in words if word.startswith("s3://")), ""))
+        url = next((word for word in words if word.startswith("s3://")), "")
+        return add_bucket(into, url.removeprefix("s3://").rstrip("/"))
     if "create-bucket" in words:
         return add_bucket(into, option(words, "--bucket")) and "--object-lock-enabled-for-bucket" not in words
     if "sns" in words and ("create-topic" in words or "subscribe" in words):
@@ -176,7 +194,7 @@ def _convert_aws(words: Sequence[str], into: Replacement) -> bool:
 
 def _convert_sns(words: Sequence[str], into: Replacement) -> bool:
     """Converts a topic, or the subscription of one of the job's queues to one of its topics."""
-    pairs = [each.partition("=") for each in option(words, "--attributes").split(",") if each]
+    pairs = [attribute.partition("=") for attribute in option(words, "--attributes").split(",") if attribute]
     is_plain = all(name.isalpha() and value.isalnum() for name, _, value in pairs)
     if not is_plain or any(word.startswith(("--data-protection-policy", "--cli-input")) for word in words):
         return False
@@ -187,13 +205,19 @@ def _convert_sns(words: Sequence[str], into: Replacement) -> bool:
             return False
         into.sns_topics.setdefault(topic, {}).update(options)
         return True
-    topic, queue = (re.split("[:/]", option(words, each))[-1] for each in ("--topic-arn", "--notification-endpoint"))
+    topic = _resource_name(option(words, "--topic-arn"))
+    queue = _resource_name(option(words, "--notification-endpoint"))
     if option(words, "--protocol") != "sqs" or topic not in into.sns_topics or queue not in into.queues:
         return False
     entry = {"queue": queue, **options} if options else queue
-    if entry not in (entries := into.sns_topics[topic].setdefault("subscriptions", [])):
-        entries.append(entry)
+    subscriptions = into.sns_topics[topic].setdefault("subscriptions", [])
+    if entry not in subscriptions:
+        subscriptions.append(entry)
     return True
+
+
+def _resource_name(arn_or_url: str) -> str:
+    return re.split("[:/]", arn_or_url)[-1]
 
 
 def _note_region(into: Replacement, region: str) -> None:
