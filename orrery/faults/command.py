@@ -67,10 +67,13 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
 def run(action: str, admin: str | None, data_dir: str, **options: Any) -> int:
     """Runs `orrery fault ACTION`. Raises OperatorError."""
     if action == "add":
-        new = _parse_rule(**{name: value for name, value in options.items() if name != "as_json"})
-        return _add(_connect(admin, data_dir, reports_down_nodes=True), new, as_json=options["as_json"])
+        as_json = options.pop("as_json")
+        new_rule = _parse_rule(**options)
+        client = _connect(admin, data_dir, reports_down_nodes=True)
+        return _add(client, new_rule, as_json=as_json)
     actions: dict[str, Callable[..., int]] = {"list": _list, "remove": _remove, "clear": _clear, "kinds": _kinds}
-    return actions[action](_connect(admin, data_dir, reports_down_nodes=action == "kinds"), **options)
+    client = _connect(admin, data_dir, reports_down_nodes=action == "kinds")
+    return actions[action](client, **options)
 
 
 def _connect(admin: str | None, data_dir: str, *, reports_down_nodes: bool) -> FaultClient:
@@ -116,9 +119,9 @@ def _add(client: FaultClient, new: NewRule, *, as_json: bool) -> int:
 
 
 def _list(client: FaultClient, *, as_json: bool) -> int:
-    found = _require_response(client, client.read())
-    text = formatting.format_rules(found.rules) if found.rules else "No fault rule was found."
-    _report(found, text, "the list omits the rules and counts of", as_json=as_json)
+    listed = _require_response(client, client.read())
+    text = formatting.format_rules(listed.rules) if listed.rules else "No fault rule was found."
+    _report(listed, text, "the list omits the rules and counts of", as_json=as_json)
     return 0
 
 
@@ -141,14 +144,14 @@ def _kinds(client: FaultClient, pattern: str | None, *, as_json: bool) -> int:
     formatting.warn_of_failures(failures, "the list omits the operations of")
     if pattern is not None:
         names = defaultdict[str, list[str]](list)
-        for each in operations:
-            names[each.protocol].append(each.operation)
+        for entry in operations:
+            names[entry.protocol].append(entry.operation)
         try:
             selection = RequestPattern.parse(pattern)._replace(resource="*")
             selection.validate(names)
         except ValueError as error:
             raise OperatorError(str(error), code=2) from error
-        operations = [each for each in operations if selection.matches(each.protocol, each.operation, ())]
+        operations = [entry for entry in operations if selection.matches(entry.protocol, entry.operation, ())]
     if as_json:
         _print_json(operations)
     elif pattern is None:
@@ -162,7 +165,10 @@ def _kinds(client: FaultClient, pattern: str | None, *, as_json: bool) -> int:
 def _require_response(client: FaultClient, result: RuleList) -> RuleList:
     """Returns the result, or raises OperatorError if no node took part."""
     if len(result.failures) == client.node_count:
-        cause = next((f" ({name}: {reason})" for name, reason in sorted(result.failures.items())), "")
+        cause = ""
+        if result.failures:
+            name = min(result.failures)
+            cause = f" ({name}: {result.failures[name]})"
         raise OperatorError(f"no node took part{cause}; see `orrery status`")
     return result
 

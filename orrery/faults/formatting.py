@@ -16,17 +16,13 @@ WIDTH_MAX = 120
 
 def format_rules(rules: Sequence[RuleStatus]) -> str:
     """Returns a table with one row for each rule."""
-    rows = [
-        (
-            rule.id,
-            str(rule.matches),
-            str(rule.hits),
-            f"{rule.probability:g}" + ("" if rule.seed is None else f" (seed {rule.seed})"),
-            "-" if rule.remaining_s is None else format_elapsed(ceil(rule.remaining_s)),
-            rule.rule,
-        )
-        for rule in rules
-    ]
+    rows = []
+    for rule in rules:
+        probability = f"{rule.probability:g}"
+        if rule.seed is not None:
+            probability += f" (seed {rule.seed})"
+        ends_in = "-" if rule.remaining_s is None else format_elapsed(ceil(rule.remaining_s))
+        rows.append((rule.id, str(rule.matches), str(rule.hits), probability, ends_in, rule.rule))
     return format_table(("ID", "MATCHES", "HITS", "PROBABILITY", "ENDS IN", "RULE"), rows, sys.stdout)
 
 
@@ -61,26 +57,29 @@ def warn_of_uncounted_requests(rules: Iterable[RuleStatus]) -> None:
 def format_protocols(operations: Sequence[OperationFaults]) -> str:
     """Returns a table with each protocol's number of operations, and the faults that some of them can get."""
     by_protocol = defaultdict[str, list[OperationFaults]](list)
-    for each in operations:
-        by_protocol[each.protocol].append(each)
-    rows = [
-        (protocol, str(len(own)), " ".join(kind for kind in KINDS if any(kind in each.faults for each in own)))
-        for protocol, own in by_protocol.items()
-    ]
+    for entry in operations:
+        by_protocol[entry.protocol].append(entry)
+    rows = []
+    for protocol, entries in by_protocol.items():
+        possible_kinds = {kind for entry in entries for kind in entry.faults}
+        ordered_kinds = [kind for kind in KINDS if kind in possible_kinds]
+        rows.append((protocol, str(len(entries)), " ".join(ordered_kinds)))
     return format_table(("PROTOCOL", "OPERATIONS", "FAULTS"), rows, sys.stdout)
 
 
 def format_operations(operations: Sequence[OperationFaults]) -> str:
     """Returns one paragraph for each group of a protocol's operations that have the same faults and errors."""
     groups = defaultdict[tuple[str, tuple[str, ...]], list[str]](list)
-    for each in operations:
-        lines = [", ".join(kind for kind, codes in each.faults.items() if not codes)]
-        lines += (f"{kind}={', '.join(codes)}" for kind, codes in each.faults.items() if codes)
-        groups[each.protocol, tuple(filter(None, lines))].append(each.operation)
-    paragraphs = (
-        "\n".join([_wrap(f"{protocol}: {', '.join(names)}", 0), *(_wrap(line, 4) for line in lines)])
-        for (protocol, lines), names in groups.items()
-    )
+    for entry in operations:
+        kinds_without_codes = [kind for kind, codes in entry.faults.items() if not codes]
+        lines = [", ".join(kinds_without_codes)] if kinds_without_codes else []
+        lines += [f"{kind}={', '.join(codes)}" for kind, codes in entry.faults.items() if codes]
+        groups[entry.protocol, tuple(lines)].append(entry.operation)
+    paragraphs = []
+    for (protocol, fault_lines), names in groups.items():
+        heading = _wrap(f"{protocol}: {', '.join(names)}", indent=0)
+        body = [_wrap(line, indent=4) for line in fault_lines]
+        paragraphs.append("\n".join([heading, *body]))
     return "\n\n".join(paragraphs)
 
 
