@@ -21,7 +21,11 @@ NO_REQUESTS_ALONE = "it sends requests only in the first run; the runner may hav
 NO_FAULTS = "none of its requests can get the selected faults"
 NEEDS_OTHERS = "it passed in the suite, but not alone on a new cluster; it needs other tests, or is flaky"
 MISSING = "another process of pytest did not collect it; its name may be random"
-_REASONS = {"failed": FAILS, "hang": HANGS, "skipped": SKIPPED, "missing": MISSING}
+_SKIP_REASONS = {"failed": FAILS, "hang": HANGS, "skipped": SKIPPED, "missing": MISSING}
+"""The reason to skip a test, by the status of its run in the suite."""
+_BASELINE_SKIP_REASONS = {"missing": MISSING, "skipped": SKIPPED}
+_NO_RULE = ""
+"""The rule of a baseline task, which injects no fault."""
 
 
 class BaselineTask(NamedTuple):
@@ -40,7 +44,9 @@ class TrialTask(NamedTuple):
 
 
 class Agenda:
-    """A test is first planned from its run in the suite. When one of those trials is due, the test runs alone, and is
+    """The queue of an exploration's tasks.
+
+    A test is first planned from its run in the suite. When one of those trials is due, the test runs alone, and is
     planned again. A budget is thus spent on baselines only for the tests that it reaches.
     """
 
@@ -49,14 +55,16 @@ class Agenda:
         self._kinds = kinds
         self._schedule = Schedule()
         self._surveyed: dict[str, BaselineTask] = {}
+        """The tests whose trials are provisional, each with the baseline task that runs when the first trial is due."""
         self._unplanned: list[BaselineTask] = []
         """The tests that must run alone before anything can be planned for them."""
         self._is_trial_due = False
-        """Those tests alternate with trials, so that they do not take the whole budget."""
+        """Whether a trial has priority. Unplanned tests alternate with trials, so they cannot use the whole budget."""
         self._baselines: dict[str, Baseline] = {}
         self._confirmations = 1
+        """The number of times that a failure must repeat to count as a finding."""
         self._running: dict[tuple[str, str], int] = {}
-        """The number of reruns that each task in progress stands for, by its test and its rule, if it has one."""
+        """The number of reruns that each task in progress represents, by test and rule."""
 
     @property
     def unexplored(self) -> int:
@@ -66,7 +74,7 @@ class Agenda:
     @property
     def has_running_baselines(self) -> bool:
         """Whether a task in progress may still add trials."""
-        return any(not rule for _, rule in self._running)
+        return any(rule == _NO_RULE for _, rule in self._running)
 
     def add_test(self, target: Target, run: Observation | None) -> None:
         """Records a test's run in the suite. None stands for a passing test whose requests are not known."""
@@ -75,7 +83,7 @@ class Agenda:
         elif run.status == "incomplete" and run.failure is not None:
             self._exploration.command_problem = run.failure.message
         elif run.status != "passed":
-            self._skip(target, _REASONS[run.status])
+            self._skip(target, _SKIP_REASONS[run.status])
         elif trials := plan(target.name, run, None, self._kinds):
             self._surveyed[target.name] = BaselineTask(target, run)
             self._schedule.add(trials, is_provisional=True)
@@ -88,12 +96,13 @@ class Agenda:
         if self._unplanned and (trial is None or not self._is_trial_due):
             self._is_trial_due = True
             task = self._unplanned.pop(0)
-            self._running[task.target.name, ""] = 1
+            self._running[task.target.name, _NO_RULE] = 1
             return task
         if trial is None:
             return None
         if trial.test in self._surveyed:
-            self._running[trial.test, ""] = self._schedule.remove_test(trial.test)
+            provisional_count = self._schedule.remove_test(trial.test)
+            self._running[trial.test, _NO_RULE] = provisional_count
             return self._surveyed.pop(trial.test)
         self._is_trial_due = False
         self._schedule.start(trial)
@@ -103,9 +112,9 @@ class Agenda:
     def add_baseline(self, task: BaselineTask, baseline: Baseline) -> None:
         target = task.target
         run = baseline.run
-        del self._running[target.name, ""]
+        del self._running[target.name, _NO_RULE]
         if run.status != "passed":
-            self._skip(target, {"missing": MISSING, "skipped": SKIPPED}.get(run.status, NEEDS_OTHERS))
+            self._skip(target, _BASELINE_SKIP_REASONS.get(run.status, NEEDS_OTHERS))
         elif not run.requests:
             self._skip(target, NOT_SELECTED if task.first_run is None else NO_REQUESTS_ALONE)
         elif task.first_run is None:  # A second run reveals the generated names.

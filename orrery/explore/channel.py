@@ -45,7 +45,8 @@ class PluginConnection:
     def receive(self, timeout_s: float | None) -> Message | None:
         """Returns the next message, or None after the timeout. Raises EOFError."""
         while (end := self._pending.find(b"\n")) < 0:
-            if not select.select([self._socket], [], [], timeout_s)[0]:
+            readable, _, _ = select.select([self._socket], [], [], timeout_s)
+            if not readable:
                 return None
             try:
                 part = self._socket.recv(1 << 16)
@@ -76,26 +77,35 @@ class PluginListener:
     def __init__(self, data_dir: str) -> None:
         """Listens in a temporary cluster's directory, which the controller deletes even if this process is killed."""
         fits = len(os.fsencode(data_dir)) + len("/tmp12345678/socket") <= SOCKET_PATH_BYTES_MAX  # noqa: S108
-        self._directory = tempfile.mkdtemp(dir=data_dir if fits and os.pathsep not in data_dir else "/tmp")  # noqa: S108
+        is_usable = fits and os.pathsep not in data_dir  # The directory becomes an entry of PYTHONPATH.
+        self._directory = tempfile.mkdtemp(dir=data_dir if is_usable else "/tmp")  # noqa: S108
         self._path = f"{self._directory}/socket"
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.bind(self._path)
         self._socket.listen()
-        Path(f"{self._path}.d").mkdir()
-        Path(f"{self._path}.d", PACKAGE).symlink_to(Path(__file__).resolve().with_name("pytest_plugin"))
+        self._import_dir = f"{self._path}.d"
+        """The directory from which pytest imports the plugin. It contains only a link to the plugin's package."""
+        Path(self._import_dir).mkdir()
+        plugin_source = Path(__file__).resolve().with_name("pytest_plugin")
+        Path(self._import_dir, PACKAGE).symlink_to(plugin_source)
 
     def variables(self, environment: Mapping[str, str]) -> dict[str, str]:
         """Returns the variables that make pytest load the plugin."""
+        plugins = (environment.get("PYTEST_PLUGINS"), f"{PACKAGE}.hooks")
+        import_paths = (environment.get("PYTHONPATH"), self._import_dir)
         return {
             SOCKET_VARIABLE: self._path,
-            "PYTEST_PLUGINS": ",".join(filter(None, (environment.get("PYTEST_PLUGINS"), f"{PACKAGE}.hooks"))),
-            "PYTHONPATH": os.pathsep.join(filter(None, (environment.get("PYTHONPATH"), f"{self._path}.d"))),
+            "PYTEST_PLUGINS": ",".join(filter(None, plugins)),
+            "PYTHONPATH": os.pathsep.join(filter(None, import_paths)),
         }
 
     def accept(self, timeout_s: float | None) -> PluginConnection | None:
         """Returns the next connection, or None after the timeout."""
-        is_ready = select.select([self._socket], [], [], timeout_s)[0]
-        return PluginConnection(self._socket.accept()[0]) if is_ready else None
+        readable, _, _ = select.select([self._socket], [], [], timeout_s)
+        if not readable:
+            return None
+        connection, _ = self._socket.accept()
+        return PluginConnection(connection)
 
     def close(self) -> None:
         self._socket.close()

@@ -39,13 +39,18 @@ def classify(rule: Rule, run: Observation, baseline: Observation) -> Verdict:
     if not run.hits:
         return Verdict("flaky" if run.status in ("failed", "hang") else "not-reached")
     faulted = next((entry for entry in run.requests if entry.fault), None)
-    repeats = [] if faulted is None else _find_repeats(rule, faulted, run.requests, baseline.requests)
-    was_applied_twice = faulted is not None and _accumulates(faulted) and any(map(_accumulates, repeats))
-    was_applied_twice &= rule.kind != PARTIAL  # The log does not show which entries of a batch were repeated.
-    return Verdict(_outcome(rule, run, baseline, faulted, bool(repeats)), bool(repeats), was_applied_twice)
+    was_retried = False
+    was_applied_twice = False
+    if faulted is not None:
+        repeats = _find_repeats(rule, faulted, run.requests, baseline.requests)
+        was_retried = bool(repeats)
+        if rule.kind != PARTIAL:  # The log does not show which entries of a batch were repeated.
+            was_applied_twice = _accumulates(faulted) and any(map(_accumulates, repeats))
+    return Verdict(_outcome(rule, run, baseline, faulted, was_retried), was_retried, was_applied_twice)
 
 
 def _accumulates(entry: LogEntry) -> bool:
+    """Returns whether a request was applied, and a repetition would add to its effect."""
     return hints_of(entry).is_applied and not hints_of(entry).is_idempotent
 
 
@@ -76,17 +81,20 @@ def _outcome(
 def _has_surfaced(
     rule: Rule, failure: Failure, run: Observation, baseline: Observation, faulted: LogEntry | None
 ) -> bool:
+    """Returns whether the failure reports the injected fault, rather than a wrong result."""
     if not failure.errors:
-        usual = set(baseline.output.splitlines())
-        output = "\n".join(each for each in run.output.splitlines() if each not in usual)
+        baseline_lines = set(baseline.output.splitlines())
+        output = "\n".join(line for line in run.output.splitlines() if line not in baseline_lines)
         if faulted is not None and is_attempted_write(faulted):  # Logging a failed write does not handle it.
             output = without_application_log(output)
         return mentions_fault(output, rule.kind, faulted)
     # A retry inside an `except` block has the transport error as its context, but its own rejection is the result.
-    if faulted is not None and not is_caused_by_fault(failure.errors[0], rule.kind, faulted):
-        rejected = (entry for entry in run.requests if entry.time > faulted.time and entry.outcome == REJECTED)
-        if any(_is_retry(entry, faulted) and mentions_error_of(failure.errors[0].message, entry) for entry in rejected):
-            return False
+    raised = failure.errors[0]
+    if faulted is not None and not is_caused_by_fault(raised, rule.kind, faulted):
+        for entry in run.requests:
+            is_later_rejection = entry.time > faulted.time and entry.outcome == REJECTED
+            if is_later_rejection and _is_retry(entry, faulted) and mentions_error_of(raised.message, entry):
+                return False
     return any(is_caused_by_fault(error, rule.kind, faulted) for error in failure.errors)
 
 
@@ -98,7 +106,10 @@ def _is_retry(entry: LogEntry, faulted: LogEntry) -> bool:
 
 
 def _is_assertion(failure: Failure) -> bool:
-    return bool(failure.errors) and not {"AssertionError", "Failed"}.isdisjoint(failure.errors[0].types)
+    if not failure.errors:
+        return False
+    types = failure.errors[0].types
+    return "AssertionError" in types or "Failed" in types
 
 
 def _depends_on_time(
@@ -134,10 +145,19 @@ def _list_during_delay(rule: Rule, run: Observation, faulted: LogEntry) -> list[
 
 def _is_race(rule: Rule, run: Observation, faulted: LogEntry, during: Sequence[LogEntry]) -> bool:
     """Returns whether the requests during a delay include a write, and one for a delayed or an expired resource."""
-    expired = (each for each in run.requests if each.time <= faulted.time and outlasts_expiry([each], rule.delay_s))
-    contested = {name for entry in (faulted, *expired) for name in entry.resources}
-    touches = any(not contested or not entry.resources or contested.intersection(entry.resources) for entry in during)
-    return touches and any(map(is_applied_write, during))
+    contested = set(faulted.resources)
+    for entry in run.requests:
+        if entry.time <= faulted.time and outlasts_expiry([entry], rule.delay_s):
+            contested.update(entry.resources)
+    has_conflict = any(_may_access(entry, contested) for entry in during)
+    return has_conflict and any(map(is_applied_write, during))
+
+
+def _may_access(entry: LogEntry, resources: set[str]) -> bool:
+    """Returns whether a request may access one of `resources`. If either side names no resource, it may."""
+    if not resources or not entry.resources:
+        return True
+    return not resources.isdisjoint(entry.resources)
 
 
 def _find_repeats(
@@ -152,19 +172,24 @@ def _find_repeats(
         return later
     # The test may have failed before it sent all of its usual requests.
     if 0 < rule.nth <= len(usual_matches):
+        usual_position = usual_matches[rule.nth - 1]
         # Reads may precede a retry: those of another thread, or of a transaction that starts again.
-        for ends in (lambda entry: hints_of(entry).worthwhile_kinds, is_applied_write):
-            if _count_repeats(requests, position, ends) > _count_repeats(usual, usual_matches[rule.nth - 1], ends):
+        for ends_search in (_is_worth_faulting, is_applied_write):
+            if _count_repeats(requests, position, ends_search) > _count_repeats(usual, usual_position, ends_search):
                 return later
     return []
 
 
-def _count_repeats(requests: Sequence[LogEntry], position: int, ends: Callable[[LogEntry], object]) -> int:
-    """Returns the number of a request's repetitions before the first other request for which `ends` is true."""
+def _is_worth_faulting(entry: LogEntry) -> bool:
+    return bool(hints_of(entry).worthwhile_kinds)
+
+
+def _count_repeats(requests: Sequence[LogEntry], position: int, ends_search: Callable[[LogEntry], object]) -> int:
+    """Returns the number of a request's repetitions before the first other request for which `ends_search` is true."""
     count = 0
     for entry in requests[position + 1 :]:
         if is_same_request(entry, requests[position]):
             count += 1
-        elif ends(entry):
+        elif ends_search(entry):
             break
     return count

@@ -37,14 +37,26 @@ def failure_of_command(output: str, fallback: str, usual_output: str = "") -> Fa
 
     The lines of `usual_output`, which is that of a run without faults, describe no failure.
     """
-    usual = {_VARYING.sub("", line) for line in _lines_of(usual_output)}
-    lines = [line for line in _lines_of(output) if not _PASSED.match(line) and _VARYING.sub("", line) not in usual]
-    message = next((line for pattern in _FAILURE_LINES for line in lines if pattern.search(line)), fallback)
+    usual_lines = {_VARYING.sub("", line) for line in _lines_of(usual_output)}
+    lines = []
+    for line in _lines_of(output):
+        is_usual = _VARYING.sub("", line) in usual_lines
+        if not is_usual and not _PASSED.match(line):
+            lines.append(line)
+    message = _find_failure_line(lines) or fallback
     location = ""
-    if found := _LOCATION.match(message):
-        location = found[1]
-        message = message[found.end() :]
+    if match := _LOCATION.match(message):
+        location = match[1]
+        message = message[match.end() :]
     return Failure(message=message, location=location, output=output[-OUTPUT_CHARACTERS_MAX:])
+
+
+def _find_failure_line(lines: list[str]) -> str | None:
+    for pattern in _FAILURE_LINES:
+        for line in lines:
+            if pattern.search(line):
+                return line
+    return None
 
 
 def without_application_log(output: str) -> str:
@@ -54,11 +66,18 @@ def without_application_log(output: str) -> str:
     of the assertion, or as an HTTP status.
     """
     lines = output.splitlines()
-    if not any(_ASSERTION.search(line) or (_GO_MESSAGE.search(line) and _EXPECTATION.search(line)) for line in lines):
+    if not any(_reports_failed_assertion(line) for line in lines):
         return output
     first = next(number for number, line in enumerate(lines) if _ASSERTION.search(line) or _GO_MESSAGE.search(line))
     report = "\n".join(lines[first:])
-    return output if _UNHANDLED.search(output) or _SERVER_STATUS.search(report) else report
+    may_have_reached_test = _UNHANDLED.search(output) or _SERVER_STATUS.search(report)
+    return output if may_have_reached_test else report
+
+
+def _reports_failed_assertion(line: str) -> bool:
+    if _ASSERTION.search(line):
+        return True
+    return bool(_GO_MESSAGE.search(line) and _EXPECTATION.search(line))
 
 
 def _lines_of(output: str) -> list[str]:
@@ -69,14 +88,21 @@ def failure_of_hang(limit_s: float, output: str, root_dir: str = "") -> Failure:
     """Returns a hang's description. With `root_dir`, `output` is faulthandler's, in which the main thread is last."""
     location = ""
     if root_dir:
-        for thread in reversed(output.split("\n\n")):
-            paths = ((PurePath(path), line) for path, line in _FRAME.findall(thread))
-            own = (f"{path.relative_to(root_dir)}:{line}" for path, line in paths if _is_in_project(path, root_dir))
-            if location := next(own, ""):
-                break
-    lines = output.splitlines(keepends=True) if root_dir else [output]
-    shown = "".join(line for line in lines if not root_dir or not _RUNNER_FRAME.search(line))
-    return Failure(message=f"no result after {limit_s:.0f} s", location=location, output=shown[-OUTPUT_CHARACTERS_MAX:])
+        location = _find_project_location(output, root_dir)
+        lines = output.splitlines(keepends=True)
+        output = "".join(line for line in lines if not _RUNNER_FRAME.search(line))
+    message = f"no result after {limit_s:.0f} s"
+    return Failure(message=message, location=location, output=output[-OUTPUT_CHARACTERS_MAX:])
+
+
+def _find_project_location(stacks: str, root_dir: str) -> str:
+    """Returns `FILE:LINE` of the innermost frame in the project, or an empty string. The main thread has priority."""
+    for thread in reversed(stacks.split("\n\n")):
+        for file, line in _FRAME.findall(thread):
+            path = PurePath(file)
+            if _is_in_project(path, root_dir):
+                return f"{path.relative_to(root_dir)}:{line}"
+    return ""
 
 
 def _is_in_project(path: PurePath, root_dir: str) -> bool:

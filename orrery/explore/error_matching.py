@@ -70,19 +70,22 @@ def mentions_fault(text: str, kind: str, faulted: LogEntry | None) -> bool:
         return _TIMEOUT_TEXT.search(text) is not None
     if faulted is None or not kind.startswith(("error", "partial", "compacted", "rebalance")):
         return False
-    return mentions_error_of(text, faulted) or _mentions_code(text, faulted.fault.partition("=")[2])
+    _, _, injected_code = faulted.fault.partition("=")
+    return mentions_error_of(text, faulted) or _mentions_code(text, injected_code)
 
 
 def mentions_error_of(text: str, entry: LogEntry) -> bool:
     """Returns whether a text has the code, the message or the status of a request's error."""
+    if _mentions_code(text, entry.code):
+        return True
     # Redis clients remove the code from the start of the message.
     message = _SQLSTATE_MESSAGES.get(entry.code) or entry.message.removeprefix(entry.code).strip()
-    return (
-        _mentions_code(text, entry.code)
-        or (len(message) >= DISTINCTIVE_MESSAGE_CHARACTERS_MIN and message in text)
-        or (bool(message) and re.search(rf"(?:Error|Exception): {re.escape(message)}$", text, re.MULTILINE) is not None)
-        or (entry.status >= 400 and f"({entry.status})" in text)  # The response to HEAD has no code.
-    )
+    if len(message) >= DISTINCTIVE_MESSAGE_CHARACTERS_MIN and message in text:
+        return True
+    # A short message counts only as the complete text of an exception.
+    if message and re.search(rf"(?:Error|Exception): {re.escape(message)}$", text, re.MULTILINE):
+        return True
+    return entry.status >= 400 and f"({entry.status})" in text  # The response to HEAD has no code.
 
 
 def _mentions_code(text: str, code: str) -> bool:

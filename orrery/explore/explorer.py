@@ -42,11 +42,14 @@ class Explorer:
         self._threads: list[threading.Thread] = []
         self._start_s = time.monotonic()
         self._stop_reason = ""
+        """The first reason that was passed to `stop`, or empty while the exploration continues."""
         self._is_surveying = True
-        self._unsurveyed = 0
+        """Whether the survey, which is the first job's run of the whole command, is still in progress."""
+        self._unsurveyed_count = 0
+        """The number of tests that the survey has yet to run."""
         self._longest_setup_s = 0.0
-        """Only one test of the suite waits for a session fixture, such as a test database, but each does alone."""
-        self._findings = 0
+        """The longest setup in the survey. A test that runs alone sets up the session fixtures, so it needs as long."""
+        self._finding_count = 0
         self.error: Exception | None = None
         """The first exception that has ended a job."""
 
@@ -63,8 +66,9 @@ class Explorer:
                 alive[0].join(POLL_S)
                 with self._changed:
                     self._progress.status(self._describe())
-                    stopped_s = stopped_s or (time.monotonic() if self._stop_reason else None)
-                    if stopped_s and time.monotonic() - stopped_s > INTERRUPT_AFTER_S:
+                    if stopped_s is None and self._stop_reason:
+                        stopped_s = time.monotonic()
+                    if stopped_s is not None and time.monotonic() - stopped_s > INTERRUPT_AFTER_S:
                         for job in self._jobs:
                             job.cluster.interrupt()
         except BaseException:  # Standard error may have been closed.
@@ -105,28 +109,32 @@ class Explorer:
             with self._changed:
                 if not self._stop_reason:
                     self.error = error
-                    self.stop(str(error).partition("\n")[0] or type(error).__name__)
+                    first_line, _, _ = str(error).partition("\n")
+                    self.stop(first_line or type(error).__name__)
 
     def _survey(self, job: Job) -> None:
-        options = self._settings.cluster_options
-        others = self._settings.jobs - 1
-        if others and (job.cluster.has_standard_ports or options.get("port_base") not in (None, "auto")):
-            others = 0
+        has_fixed_port_base = self._settings.cluster_options.get("port_base") not in (None, "auto")
+        extra_jobs_max = self._settings.jobs - 1
+        if extra_jobs_max and (job.cluster.has_standard_ports or has_fixed_port_base):
+            extra_jobs_max = 0
             with self._changed:
                 self._progress.line("The cluster has fixed ports, so there is one job; `--ports auto` allows more.")
-        with closing(job.survey(lambda count: setattr(self, "_unsurveyed", count))) as tests:
+        with closing(job.survey(self._set_unsurveyed_count)) as tests:
             for target, run in tests:
                 with self._changed:
-                    self._unsurveyed = max(0, self._unsurveyed - 1)
+                    self._unsurveyed_count = max(0, self._unsurveyed_count - 1)
                     self._agenda.add_test(target, run)
                     if run is not None:
                         self._longest_setup_s = max(self._longest_setup_s, run.setup_s)
                         self._progress.failure_without_faults(target, run)
                     # Each job costs a cluster, so it starts only when there is work for it.
-                    while len(self._threads) <= min(others, self._agenda.unexplored):
+                    while len(self._threads) <= min(extra_jobs_max, self._agenda.unexplored):
                         self._start_job(is_first=False)
                     self._changed.notify_all()
         self._is_surveying = False
+
+    def _set_unsurveyed_count(self, count: int) -> None:
+        self._unsurveyed_count = count
 
     def _take(self) -> BaselineTask | TrialTask | None:
         """Waits for a task. Returns None if there will be no more."""
@@ -156,7 +164,7 @@ class Explorer:
                 self._update_totals()
                 self._save(self._exploration)
             if rerun.is_finding:
-                self._findings += 1
+                self._finding_count += 1
                 self._progress.finding(rerun)
 
     def _describe(self) -> str:
@@ -166,21 +174,23 @@ class Explorer:
             return "Stopping"
         if self._is_surveying and not done:
             return f"Running the tests without faults ({elapsed})"
-        return f"{done} of {done + self._agenda.unexplored} reruns, findings: {self._findings} ({elapsed})"
+        return f"{done} of {done + self._agenda.unexplored} reruns, findings: {self._finding_count} ({elapsed})"
 
     def _update_totals(self) -> None:
-        self._exploration.unexplored = self._agenda.unexplored + self._unsurveyed
+        self._exploration.unexplored = self._agenda.unexplored + self._unsurveyed_count
         self._exploration.duration_s = time.monotonic() - self._start_s
 
     def _conclude(self) -> Exploration:
         exploration = self._exploration
         self._update_totals()
         reasons = set(exploration.skipped_tests.values())
+        has_results = bool(exploration.reruns or exploration.failing_tests)
+        has_tests_without_requests = NO_REQUESTS in reasons or NOT_SELECTED in reasons
         if self._stop_reason:
             exploration.stop_reason = self._stop_reason
         elif exploration.unexplored:
             exploration.stop_reason = exploration.stop_reason or BUDGET_USED
-        elif not exploration.reruns and not exploration.failing_tests and reasons & {NO_REQUESTS, NOT_SELECTED}:
+        elif not has_results and has_tests_without_requests:
             exploration.stop_reason = (
                 "the tests send no requests to the cluster; they must use the variables of `orrery env`"
             )

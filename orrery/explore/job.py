@@ -3,6 +3,7 @@
 import math
 import shlex
 import time
+from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from pathlib import Path
 
@@ -31,9 +32,10 @@ class Job:
         self._on_wait = on_wait
         self.cluster = JobCluster()
         self._listener: PluginListener | None = None
-        self._forking: PytestProcess | None = None
+        self._fork_parent: PytestProcess | None = None
         """The process that has collected the tests, and forks for each run."""
         self._can_fork = True
+        """False once pytest has failed to start, or has reported that it cannot fork. Each run then starts pytest."""
 
     def survey(self, on_count: Callable[[int], None]) -> Generator[tuple[Target, Observation | None], None, None]:
         """Runs the command without faults, and yields each test with its run. A JUnit file has no passing test's run.
@@ -46,17 +48,17 @@ class Job:
             yield from self._survey_junit(junit_path, on_count)
             return
         self.cluster.reset()
-        started = self._run_command(command, "", math.inf, loads_plugin=True)
-        if isinstance(started, PytestProcess):
-            yield from self._survey_pytest(started, on_count)
+        result = self._run_command(command, "", math.inf, loads_plugin=True)
+        if isinstance(result, PytestProcess):
+            yield from self._survey_pytest(result, on_count)
             return
-        if f'plugin "{PACKAGE}' in started.output:
+        if f'plugin "{PACKAGE}' in result.output:
             raise OperatorError(
                 "pytest cannot import Orrery's plugin, because the command replaces or ignores PYTHONPATH; "
                 "make it extend the variable, as in PYTHONPATH=src:$PYTHONPATH"
             )
         on_count(1)
-        yield Target(shlex.join(command), command), started
+        yield Target(shlex.join(command), command), result
 
     def run(self, target: Target, rule: str, limit_s: float, *, forks: bool, is_baseline: bool = False) -> Observation:
         """Runs one test from the starting state, with a rule unless `rule` is empty."""
@@ -65,14 +67,14 @@ class Job:
             run = self._run_command(target.command, rule, limit_s, loads_plugin=False)
             assert isinstance(run, Observation)
             return run
-        if forks and self._can_fork and self._forking is None:
-            self._forking = self._start_pytest(self._settings.command)
-            self._can_fork = self._forking is not None and self._forking.can_fork
+        if forks and self._can_fork and self._fork_parent is None:
+            self._fork_parent = self._start_pytest(self._settings.command)
+            self._can_fork = self._fork_parent is not None and self._fork_parent.can_fork
         forks = forks and self._can_fork
         if not forks:
-            self._end_forking()
+            self._close_fork_parent()
         self.cluster.reset()
-        process = self._forking if forks else self._start_pytest(target.command)
+        process = self._fork_parent if forks else self._start_pytest(target.command)
         try:
             if process is None or target.name not in process.tests:
                 return Observation(status="missing")
@@ -84,27 +86,27 @@ class Job:
             if process is not None and not forks:
                 process.close(waits=True)
             elif process is not None and not process.is_usable:
-                self._end_forking()
+                self._close_fork_parent()
 
     def close(self) -> None:
         """Ends all processes, and deletes the cluster."""
         try:
-            self._end_forking()
+            self._close_fork_parent()
             if self._listener is not None:
                 self._listener.close()
         finally:
             self.cluster.close()
 
     def _survey_junit(self, path: Path, on_count: Callable[[int], None]) -> Iterator[tuple[Target, Observation | None]]:
-        written = path.stat().st_mtime_ns if path.exists() else None
-        whole = Target(shlex.join(self._settings.command), self._settings.command)
-        run = self.run(whole, "", math.inf, forks=False)
-        if not path.exists() or path.stat().st_mtime_ns == written:
+        previous_mtime_ns = path.stat().st_mtime_ns if path.exists() else None
+        whole_command = Target(shlex.join(self._settings.command), self._settings.command)
+        run = self.run(whole_command, "", math.inf, forks=False)
+        if not path.exists() or path.stat().st_mtime_ns == previous_mtime_ns:
             raise OperatorError(f"the command did not write the JUnit file {path}{_last_lines(run.output)}")
         tests = junit_targets(path, self._settings.test_command)
         on_count(len(tests))
         if run.status == "failed" and all(result.status != "failed" for _, result in tests):
-            yield whole, run  # Some tests could not be built or loaded.
+            yield whole_command, run  # Some tests could not be built or loaded.
         for target, result in tests:
             yield target, None if result.status == "passed" else result
 
@@ -125,21 +127,24 @@ class Job:
                 if process is None:  # A test has crashed or hung, and the others continue in a new process.
                     self.cluster.reset()
                     process = self._start_pytest(self._settings.command)
-                tests = frozenset() if process is None else process.tests
-                yield from ((each, Observation(status="missing")) for each in targets if each.name not in tests)
-                targets = [each for each in reversed(targets) if each.name in tests]
+                collected = frozenset() if process is None else process.tests
+                for target in targets:
+                    if target.name not in collected:
+                        yield target, Observation(status="missing")
                 if process is None:
                     return
-                names = [each.name for each in reversed(targets)]
+                pending = deque(target for target in targets if target.name in collected)
+                names = [target.name for target in pending]
                 process.start_tests(names, forks=False, records_origins=True, is_whole_suite=process is first)
-                while targets and process.is_usable:
+                while pending and process.is_usable:
                     run = process.observe("", self._settings.baseline_s_max)
                     has_failure |= run.failure is not None
-                    yield targets.pop(), run
-                targets.reverse()
+                    yield pending.popleft(), run
+                targets = list(pending)
                 if not has_failure:
                     yield from self._survey_later_steps(process)
-                finished, process = process, None
+                finished = process
+                process = None  # Prevents a second close if this one raises.
                 finished.close(waits=True)
         finally:
             if process is not None:
@@ -148,8 +153,8 @@ class Job:
     def _survey_later_steps(self, process: PytestProcess) -> Iterator[tuple[Target, Observation]]:
         assert self._listener is not None
         if problem := process.wait_for_command(self._listener, self._settings.baseline_s_max):
-            whole = Target(shlex.join(self._settings.command), self._settings.command)
-            yield whole, Observation(status="incomplete", failure=Failure(message=problem))
+            whole_command = Target(shlex.join(self._settings.command), self._settings.command)
+            yield whole_command, Observation(status="incomplete", failure=Failure(message=problem))
 
     def _start_pytest(self, command: Sequence[str]) -> PytestProcess | None:
         """Returns a process that has collected its tests, or None if it fails to."""
@@ -171,8 +176,10 @@ class Job:
         environment = self.cluster.environment | cache_variables(self.cluster.environment)
         if self._listener is not None:  # A connection of an earlier command must not be taken for this one's.
             self._listener.close()
-        listener = self._listener = PluginListener(self.cluster.data_dir) if loads_plugin else None
-        environment |= listener.variables(environment) if listener else {}
+        listener = PluginListener(self.cluster.data_dir) if loads_plugin else None
+        self._listener = listener
+        if listener is not None:
+            environment |= listener.variables(environment)
         self.cluster.start_recording(rule)
         start_s = time.monotonic()
         process = CommandProcess(command, environment)
@@ -184,14 +191,17 @@ class Job:
             while code is None and not is_late:
                 self._on_wait()
                 self.cluster.poll()
-                is_late = time.monotonic() - start_s > limit_s  # If this process has stalled, a result is waiting.
+                # The deadline is checked before the last wait, so a stall of this process is not taken for a hang.
+                is_late = time.monotonic() - start_s > limit_s
                 code = process.wait(POLL_S)
-                if code is None and listener and (connection := listener.accept(0)):
-                    return PytestProcess(process, connection, self.cluster, self._on_wait)
+                if code is None and listener is not None:
+                    connection = listener.accept(0)
+                    if connection is not None:
+                        return PytestProcess(process, connection, self.cluster, self._on_wait)
             self._on_wait()
             run = Observation(duration_s=time.monotonic() - start_s, ended=time.time(), output=process.take_output())
         finally:
-            if connection is None:
+            if connection is None:  # Otherwise the PytestProcess owns the process.
                 process.close()
         run.requests, run.hits = self.cluster.stop_recording()
         if code is None:
@@ -203,8 +213,9 @@ class Job:
             run.status = "failed"
         return run
 
-    def _end_forking(self) -> None:
-        process, self._forking = self._forking, None
+    def _close_fork_parent(self) -> None:
+        process = self._fork_parent
+        self._fork_parent = None
         if process is not None:
             process.close(waits=True)
 

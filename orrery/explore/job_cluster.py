@@ -39,12 +39,16 @@ class JobCluster:
         self._controller = ControllerProcess(self._log)
         self.environment: dict[str, str] = {}
         self._is_fresh = True
+        """Whether the cluster is still in its starting state, so that the first `reset` can be skipped."""
         self._nodes: list[NodeLog] = []
+        """The logs that are being recorded. Empty between recordings."""
         self._entries: list[LogEntry] = []
         self._rule: Rule | None = None
         self._rule_id = ""
-        self._started = 0.0
-        self._read_s = 0.0
+        """The ID under which the nodes have accepted `_rule`, or empty if no rule is in effect."""
+        self._record_from_wall_s = 0.0
+        """The time before which requests are ignored. It is infinite while all requests are ignored."""
+        self._last_read_s = 0.0
 
     @property
     def data_dir(self) -> str:
@@ -74,7 +78,8 @@ class JobCluster:
         """
         if not may_be_used:
             with suppress(Unreachable):
-                if self._nodes and not self._entries and not any(node.read(_LEASE) for node in self._nodes):
+                may_be_idle = bool(self._nodes) and not self._entries
+                if may_be_idle and not any(node.read(_LEASE) for node in self._nodes):
                     return
         self._reset()
 
@@ -109,13 +114,14 @@ class JobCluster:
         self._rule_id = ""
         if rule:
             with suppress(OperatorError):  # Without the nodes that it needs, the rule is not reached.
-                self._rule_id = FaultClient(self._nodes).add(NewRule(rule)).rules[0].id
-        self._started = time.time()
-        self._read_s = time.monotonic()
+                added = FaultClient(self._nodes).add(NewRule(rule))
+                self._rule_id = added.rules[0].id
+        self._record_from_wall_s = time.time()
+        self._last_read_s = time.monotonic()
 
     def poll(self) -> None:
         """Reads the logs from time to time, so that the nodes overwrite no entries."""
-        if time.monotonic() - self._read_s > READ_INTERVAL_S:
+        if time.monotonic() - self._last_read_s > READ_INTERVAL_S:
             self._read()
 
     def read_log(self, *, ignores_requests: bool) -> None:
@@ -123,11 +129,11 @@ class JobCluster:
 
         With `ignores_requests`, the requests until the next call are not the test's, such as those of `[create]`.
         """
-        if self._started == math.inf:
-            self._started = time.time()
+        if self._record_from_wall_s == math.inf:
+            self._record_from_wall_s = time.time()
         self._read()
         if ignores_requests:
-            self._started = math.inf
+            self._record_from_wall_s = math.inf
 
     def stop_recording(self) -> tuple[list[LogEntry], int]:
         """Ends the rule and its delays. Returns the requests in the order of their arrival, and the rule's hits.
@@ -144,10 +150,9 @@ class JobCluster:
         entries = sorted(self._entries, key=lambda entry: entry.time)
         faulted = self._find_faulted(entries)
         if faulted or not hits:  # The log may lack the resource that the rule has matched.
-            entries = [
-                msgspec.structs.replace(entry, fault="") if entry.fault and position not in faulted else entry
-                for position, entry in enumerate(entries)
-            ]
+            for position, entry in enumerate(entries):
+                if entry.fault and position not in faulted:
+                    entries[position] = msgspec.structs.replace(entry, fault="")
         self._nodes = []
         self._rule_id = ""
         return entries, hits or len(faulted)  # A test that resets the cluster also resets the rule's counts.
@@ -162,24 +167,31 @@ class JobCluster:
 
     def _find_faulted(self, entries: Sequence[LogEntry]) -> set[int]:
         """Returns the positions of the requests that got the rule's fault."""
-        if (rule := self._rule) is None or not self._rule_id:
+        rule = self._rule
+        if rule is None or not self._rule_id:
             return set()
-        found = {
-            position
-            for position, entry in enumerate(entries)
-            if entry.fault.partition("=")[0] == rule.kind
-            and rule.pattern.matches(entry.protocol, entry.operation, entry.resources)
-        }
-        nth = find_matches(rule.pattern, rule.kind, entries)[rule.nth - 1 : rule.nth]
-        return {position for position in found if position >= nth[0]} if found.intersection(nth) else found
+        candidates = set()
+        for position, entry in enumerate(entries):
+            kind, _, _ = entry.fault.partition("=")
+            if kind == rule.kind and rule.pattern.matches(entry.protocol, entry.operation, entry.resources):
+                candidates.add(position)
+        matches = find_matches(rule.pattern, rule.kind, entries)
+        if not 0 < rule.nth <= len(matches):
+            return candidates
+        nth_position = matches[rule.nth - 1]
+        if nth_position not in candidates:
+            return candidates
+        # The rule starts at its nth match, so earlier faults come from other rules.
+        return {position for position in candidates if position >= nth_position}
 
     def _read(self) -> None:
         for node in self._nodes:
             with suppress(Unreachable):
                 for entry in node.read(_LEASE):
-                    if entry.time >= self._started and (entry.fault or len(self._entries) < REQUESTS_MAX):
+                    has_room = len(self._entries) < REQUESTS_MAX
+                    if entry.time >= self._record_from_wall_s and (entry.fault or has_room):
                         self._entries.append(entry)
-        self._read_s = time.monotonic()
+        self._last_read_s = time.monotonic()
 
     def _with_log(self, error: OperatorError) -> OperatorError:
         self._log.seek(0)

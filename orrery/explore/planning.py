@@ -16,7 +16,7 @@ DELAY_S_MAX = 10.0
 EXPIRY_MARGIN_S = 1.0
 """The time by which a delay exceeds an expiry, in which another client can take over a lock or a message."""
 LOOP_NAMES_MIN = 3
-"""The number of names that differ only in their numbers from which they count as one resource."""
+"""The minimum number of names, equal except for their numbers, that count as one resource of a loop."""
 RESOURCES_PER_OPERATION_MAX = 32
 """The number of an operation's resources that get faults in one test. Further ones are taken to be part of a loop."""
 
@@ -67,40 +67,65 @@ def outlasts_expiry(requests: Sequence[LogEntry], delay_s: float) -> bool:
 def plan(test: str, run: Observation, other: Observation | None, kinds: Collection[str] = KINDS) -> list[Trial]:
     """Returns a trial for each distinct operation, resource and fault of `run`. `other` reveals generated names."""
     requests = run.requests
-    names = NamePatterns(None if other is None else (name for entry in other.requests for name in entry.resources))
-    candidates = [position for position, entry in enumerate(requests) if hints_of(entry).worthwhile_kinds]
-    # A fault in a test's own check says nothing about the application. A test with no other request is about them.
-    candidates = [position for position in candidates if position not in run.own_requests] or candidates
-    resources = {position: _resource_pattern(requests[position], names) for position in candidates}
-    loops = defaultdict[tuple[str, str, str], set[str]](set)
+    other_names = None
+    if other is not None:
+        other_names = (name for entry in other.requests for name in entry.resources)
+    names = NamePatterns(other_names)
+    resources = {position: _resource_pattern(requests[position], names) for position in _find_candidates(run)}
+    # A shape is a request's protocol, operation and resource without numbers. Each group gets one trial per fault.
+    # A group is a whole shape if that has enough resources to be a loop, and otherwise a single resource.
+    resources_by_shape = defaultdict[tuple[str, str, str], set[str]](set)
     for position, resource in resources.items():
-        loops[requests[position].protocol, requests[position].operation, without_numbers(resource)].add(resource)
-    groups = defaultdict[tuple[str, str], set[tuple[str, ...]]](set)
+        entry = requests[position]
+        resources_by_shape[entry.protocol, entry.operation, without_numbers(resource)].add(resource)
+    groups_by_operation = defaultdict[tuple[str, str], set[tuple[str, ...]]](set)
     trials: dict[tuple[str, ...], Trial] = {}
-    enclosed = _find_requests_in_test_transactions(requests)
+    in_test_transaction = _find_requests_in_test_transactions(requests)
     for position, resource in resources.items():
         entry = requests[position]
         shape = entry.protocol, entry.operation, without_numbers(resource)
-        group = shape if len(loops[shape]) >= LOOP_NAMES_MIN else (*shape, resource)
-        known = groups[entry.protocol, entry.operation]
-        if group not in known and len(known) >= RESOURCES_PER_OPERATION_MAX:
+        is_loop = len(resources_by_shape[shape]) >= LOOP_NAMES_MIN
+        group = shape if is_loop else (*shape, resource)
+        operation_groups = groups_by_operation[entry.protocol, entry.operation]
+        if group not in operation_groups and len(operation_groups) >= RESOURCES_PER_OPERATION_MAX:
             continue
-        known.add(group)
+        operation_groups.add(group)
         for kind in hints_of(entry).worthwhile_kinds:
             if kind not in kinds or (*group, kind) in trials:
                 continue
             if kind in _CALLER_KINDS and position in run.direct_requests:
                 continue
-            if kind in (DROP_REQUEST, DROP_RESPONSE) and position in enclosed:
+            if kind in (DROP_REQUEST, DROP_RESPONSE) and position in in_test_transaction:
                 continue  # The test's data would be lost with the connection, so no application could pass.
-            # A colon would end the operation's part of the rule.
-            target = f"{entry.protocol}:{escape_resource(entry.operation).replace(':', '?')}"
-            target += "" if resource == "*" else f":{resource}"
-            nth = len(find_matches(RequestPattern.parse(target), kind, requests[: position + 1]))
             delay_s = choose_delay_s(requests, position) if kind in DELAY_KINDS else 0.0
-            rule = f"{target}#{nth} {kind}" + (f"={delay_s:g}s" if delay_s else "")
+            rule = _format_rule(requests, position, resource, kind, delay_s)
             trials[(*group, kind)] = Trial(test, rule, (*shape, kind), entry.access == "write", delay_s)
-    return list({trial.rule: trial for trial in trials.values()}.values())
+    trials_by_rule = {trial.rule: trial for trial in trials.values()}  # Removes trials with equal rules.
+    return list(trials_by_rule.values())
+
+
+def _find_candidates(run: Observation) -> list[int]:
+    """Returns the positions of the requests that can get a fault.
+
+    A fault in a test's own check says nothing about the application, so those requests are used only if there are no
+    others.
+    """
+    worthwhile = [position for position, entry in enumerate(run.requests) if hints_of(entry).worthwhile_kinds]
+    from_application = [position for position in worthwhile if position not in run.own_requests]
+    return from_application or worthwhile
+
+
+def _format_rule(requests: Sequence[LogEntry], position: int, resource: str, kind: str, delay_s: float) -> str:
+    """Returns the rule that injects the fault `kind` into the request at `position`."""
+    entry = requests[position]
+    # A colon would end the operation's part of the rule.
+    operation = escape_resource(entry.operation).replace(":", "?")
+    target = f"{entry.protocol}:{operation}"
+    if resource != "*":
+        target += f":{resource}"
+    nth = len(find_matches(RequestPattern.parse(target), kind, requests[: position + 1]))
+    rule = f"{target}#{nth} {kind}"
+    return f"{rule}={delay_s:g}s" if delay_s else rule
 
 
 def find_matches(pattern: RequestPattern, kind: str, requests: Sequence[LogEntry]) -> list[int]:
@@ -116,7 +141,10 @@ def choose_delay_s(requests: Sequence[LogEntry], position: int) -> float:
     """Returns a delay that outlasts the TTLs and timeouts that the test has started up to a request, if one can."""
     expiries = (hints_of(entry).expiry_s for entry in requests[: position + 1])
     longest_s = max((expiry_s for expiry_s in expiries if 0 < expiry_s < DELAY_S_MAX), default=0.0)
-    return min(math.ceil((longest_s + EXPIRY_MARGIN_S) * 10) / 10, DELAY_S_MAX) if longest_s else DELAY_S_DEFAULT
+    if not longest_s:
+        return DELAY_S_DEFAULT
+    delay_s = math.ceil((longest_s + EXPIRY_MARGIN_S) * 10) / 10  # Rounds up to a tenth of a second.
+    return min(delay_s, DELAY_S_MAX)
 
 
 def _find_requests_in_test_transactions(requests: Sequence[LogEntry]) -> set[int]:
@@ -130,13 +158,16 @@ def _find_requests_in_test_transactions(requests: Sequence[LogEntry]) -> set[int
             open_transactions[entry.connection].append(position)
         else:
             open_transactions.pop(entry.connection, None)
-    return {
-        position
-        for positions in open_transactions.values()
-        if requests[positions[0]].operation != "BEGIN" or any(requests[each].access == "write" for each in positions)
-        for position in positions
-    }
+    rolled_back: set[int] = set()
+    for positions in open_transactions.values():
+        began_before_body = requests[positions[0]].operation != "BEGIN"
+        has_write = any(requests[position].access == "write" for position in positions)
+        if began_before_body or has_write:
+            rolled_back.update(positions)
+    return rolled_back
 
 
 def _resource_pattern(entry: LogEntry, names: NamePatterns) -> str:
-    return (names.pattern(entry.resources[0]) if entry.resources else "") or "*"
+    if not entry.resources:
+        return "*"
+    return names.pattern(entry.resources[0]) or "*"

@@ -29,6 +29,8 @@ LATE_MESSAGES_MAX = 2000
 """The number of waiting messages that are read after a time limit. It exceeds what the socket's buffer holds."""
 EXIT_S_MAX = 5.0
 """Seconds for which pytest may run its plugins' cleanup, before it is killed."""
+CLOCK_DIFFERENCE_S_MAX = 3600
+"""The largest plausible age of an origin at the end of a test. A larger one means that the test fakes the clock."""
 
 _ADVICE = "fix that, or give `orrery explore` only the pytest command"
 _SDK_PROTOCOLS = frozenset({"dynamodb", "sns", "sqs"})
@@ -38,7 +40,7 @@ _Origin: TypeAlias = tuple[int, float, bool, bool]
 
 
 class PytestProcess:
-    """A pytest process that has greeted. It takes ownership of the process and the connection."""
+    """A pytest process whose plugin has connected. It takes ownership of the process and the connection."""
 
     def __init__(
         self, process: CommandProcess, connection: PluginConnection, cluster: JobCluster, on_wait: Callable[[], None]
@@ -53,11 +55,14 @@ class PytestProcess:
         self._test_pid = 0
         """The process in which a test is running, or 0."""
         self._may_signal = False
+        """Whether `_test_pid` is known to be a descendant of the command, so that it is safe to signal."""
         self._forks = False
+        """Whether the current tests run in a fork of pytest."""
         self._deadline_s = 0.0
-        self._silent_s = 0.0
+        self._last_idle_s = 0.0
         """The last time at which the plugin was certainly not waiting for a response."""
         self._late_messages = 0
+        """The number of messages that were received after the deadline."""
         self._lasting_processes: set[tuple[int, str]] = set()
         """The command's processes after the collection, which outlast the runs."""
         self.tests: frozenset[str] = frozenset()
@@ -105,7 +110,10 @@ class PytestProcess:
         is_recording = False
         self._set_time_limit(limit_s)
         try:
-            while (message := self._receive())["event"] not in ("test-end", "exited"):
+            while True:
+                message = self._receive()
+                if message["event"] in ("test-end", "exited"):
+                    break
                 is_recording = self._handle(message, run, rule, is_recording=is_recording)
                 if message["event"] == "body-start":
                     run.setup_s = time.monotonic() - start_s
@@ -114,7 +122,7 @@ class PytestProcess:
                 self._fail(run, f"the test's process {describe_exit(message['code'])}")
             elif self._forks:
                 self._set_time_limit(EXIT_S_MAX)
-                self._receive()
+                self._receive()  # The fork's `exited` event.
             self._test_pid = 0
         except TimeoutError:
             self.is_usable = False
@@ -201,9 +209,10 @@ class PytestProcess:
     def _end_body(self, run: Observation, origins: Sequence[_Origin]) -> None:
         run.ended = time.time()
         offset_s = run.ended - read_clock()
-        origins = [(port, changed + offset_s, is_own, is_direct) for port, changed, is_own, is_direct in origins]
+        origins = [(port, changed_s + offset_s, is_own, is_direct) for port, changed_s, is_own, is_direct in origins]
         run.requests, run.hits = self._cluster.stop_recording()
-        if all(abs(run.ended - changed) < 3600 for _, changed, *_ in origins):  # Otherwise the clock is fake.
+        has_real_clock = all(abs(run.ended - changed_s) < CLOCK_DIFFERENCE_S_MAX for _, changed_s, *_ in origins)
+        if has_real_clock:
             run.own_requests, run.direct_requests = find_senders(run.requests, origins)
 
     def _fail(self, run: Observation, message: str) -> None:
@@ -214,14 +223,15 @@ class PytestProcess:
             run.failure.message = message
 
     def _set_time_limit(self, limit_s: float) -> None:
-        self._silent_s = time.monotonic()
-        self._deadline_s = self._silent_s + limit_s
+        self._last_idle_s = time.monotonic()
+        self._deadline_s = self._last_idle_s + limit_s
         self._late_messages = 0
 
     def _respond(self, **fields: object) -> None:
         """Sends a response. The time for which the plugin may have waited for it does not count toward the limit."""
         self._connection.send(**fields)
-        self._set_time_limit(self._deadline_s - self._silent_s)
+        remaining_s = self._deadline_s - self._last_idle_s
+        self._set_time_limit(remaining_s)
 
     def _receive(self) -> Message:
         """Returns the next message. Raises TimeoutError, or EOFError if pytest has exited.
@@ -234,7 +244,8 @@ class PytestProcess:
             now_s = time.monotonic()
             is_late = now_s > self._deadline_s
             has_exited = self._process.wait(0) is not None  # A fork of the test may keep the socket open.
-            if (message := self._connection.receive(0 if is_late else POLL_S)) is not None:
+            message = self._connection.receive(0 if is_late else POLL_S)
+            if message is not None:
                 if is_late:
                     self._late_messages += 1
                 return message
@@ -242,7 +253,7 @@ class PytestProcess:
                 raise EOFError
             if is_late:
                 break
-            self._silent_s = now_s
+            self._last_idle_s = now_s
         raise TimeoutError
 
     def _receive_tasks(self, run: Observation) -> str:
@@ -252,8 +263,9 @@ class PytestProcess:
         """
         self._set_time_limit(STACKS_S_MAX)
         with suppress(EOFError, TimeoutError):
-            while (message := self._receive())["event"] != "tasks":
-                pass
+            message = self._receive()
+            while message["event"] != "tasks":
+                message = self._receive()
             self._handle(message, run, "", is_recording=False)
             return str(message["stacks"])
         return ""
@@ -269,8 +281,9 @@ class PytestProcess:
             os.kill(self._test_pid, STACKS_SIGNAL)
             while time.monotonic() < deadline_s:
                 time.sleep(POLL_S)
-                previous, text = text, self._stacks.read_text(errors="replace")
-                if text and text == previous:
+                previous = text
+                text = self._stacks.read_text(errors="replace")
+                if text and text == previous:  # The dump is complete when it stops growing.
                     break
         return text
 
@@ -291,16 +304,19 @@ def _describe_later_pytest(connection: PluginConnection) -> str:
 def find_senders(requests: Sequence[LogEntry], origins: Sequence[_Origin]) -> tuple[frozenset[int], frozenset[int]]:
     """Returns the positions of the test's own and of its direct requests, by the last sender on each connection."""
     changes = defaultdict[str, list[tuple[float, bool, bool]]](list)
-    for port, changed, is_own, is_direct in origins:
-        changes[str(port)].append((changed, is_own, is_direct))
+    for port, changed_s, is_own, is_direct in origins:
+        changes[str(port)].append((changed_s, is_own, is_direct))
     own = set()
     direct = set()
     for position, entry in enumerate(requests):
-        senders = changes[entry.connection.rpartition(":")[2]]
-        if count := bisect_right(senders, (entry.time, True, True)):
-            _, is_own, is_direct = senders[count - 1]
-            if is_own:
-                own.add(position)
-            if is_direct and (is_own or entry.protocol in _SDK_PROTOCOLS):
-                direct.add(position)
+        _, _, client_port = entry.connection.rpartition(":")
+        port_changes = changes[client_port]
+        earlier_count = bisect_right(port_changes, (entry.time, True, True))  # Includes changes at the same time.
+        if earlier_count == 0:
+            continue
+        _, is_own, is_direct = port_changes[earlier_count - 1]
+        if is_own:
+            own.add(position)
+        if is_direct and (is_own or entry.protocol in _SDK_PROTOCOLS):
+            direct.add(position)
     return frozenset(own), frozenset(direct)

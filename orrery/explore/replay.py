@@ -59,7 +59,8 @@ class Replay:
         for rule in self._rules:
             count = self._hits[rule]
             requests = "1 request" if count == 1 else f"{count or 'no'} requests"
-            print_error(f"{'' if count else 'warning: '}{requests} got the fault of '{rule}'")
+            prefix = "" if count else "warning: "
+            print_error(f"{prefix}{requests} got the fault of '{rule}'")
 
     def close(self) -> None:
         self._stop()
@@ -101,11 +102,16 @@ class Replay:
     def _add_rules(self) -> None:
         client = FaultClient(local_nodes(self._data_dir))
         for rule in self._rules:
-            self._texts[client.add(NewRule(rule)).rules[0].id] = rule
+            added = client.add(NewRule(rule))
+            self._texts[added.rules[0].id] = rule
 
     def _remove_rules(self) -> None:
-        texts, self._texts = self._texts, {}
+        texts = self._texts
+        if not texts:
+            return
+        self._texts = {}
         with suppress(OperatorError):  # The command has deleted the cluster.
-            if texts:
-                for status in FaultClient(local_nodes(self._data_dir)).clear().rules:
-                    self._hits[texts.get(status.id, "")] += status.hits
+            removed = FaultClient(local_nodes(self._data_dir)).clear()
+            for status in removed.rules:
+                rule = texts.get(status.id, "")  # The hits of other rules are counted under "", and are not printed.
+                self._hits[rule] += status.hits

@@ -55,15 +55,14 @@ def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Tri
     limit_s = baseline.run.duration_s + trial.delay_s + settings.hang_after_s
     run = runner.run(target, trial.rule, limit_s, forks=baseline.forks)
     verdict = classify(rule, run, baseline.run)
-    if verdict.outcome in FINDING_OUTCOMES and (control_rule := choose_control(rule, run)):
+    control_rule = choose_control(rule, run) if verdict.outcome in FINDING_OUTCOMES else None
+    if control_rule:
         control = runner.run(target, control_rule.text, limit_s + control_rule.delay_s, forks=baseline.forks)
         if is_explained_by_pause(control_rule, control, run, baseline.run):
             verdict = verdict._replace(outcome="surfaced")
-    if verdict.outcome in FINDING_OUTCOMES:
-        passes = runner.run(target, "", limit_s, forks=baseline.forks).status == "passed"
-        repeats = (runner.run(target, trial.rule, limit_s, forks=baseline.forks) for _ in range(confirmations))
-        if not passes or any(classify(rule, each, baseline.run).outcome != verdict.outcome for each in repeats):
-            verdict = verdict._replace(outcome="flaky")
+    is_failure = verdict.outcome in FINDING_OUTCOMES
+    if is_failure and not _is_confirmed(runner, baseline, trial, verdict.outcome, limit_s, confirmations):
+        verdict = verdict._replace(outcome="flaky")
     rerun = Rerun(
         test=target.name,
         rule=trial.rule,
@@ -84,6 +83,21 @@ def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Tri
     return rerun
 
 
+def _is_confirmed(
+    runner: Runner, baseline: Baseline, trial: Trial, outcome: str, limit_s: float, confirmations: int
+) -> bool:
+    """Returns whether the test passes without the rule, and then repeats `outcome` with it `confirmations` times."""
+    without_rule = runner.run(baseline.target, "", limit_s, forks=baseline.forks)
+    if without_rule.status != "passed":
+        return False
+    rule = Rule.parse(trial.rule)
+    for _ in range(confirmations):
+        repeat = runner.run(baseline.target, trial.rule, limit_s, forks=baseline.forks)
+        if classify(rule, repeat, baseline.run).outcome != outcome:
+            return False
+    return True
+
+
 def replay_words(options: Mapping[str, Any], target: Target, rule: str) -> list[str]:
     """Returns the `orrery run` command that repeats a rerun on the same kind of cluster."""
     words = ["orrery", "run"]
@@ -91,10 +105,12 @@ def replay_words(options: Mapping[str, Any], target: Target, rule: str) -> list[
         if options.get(name) is not None:
             words += [f"--{name.replace('_', '-')}", str(options[name])]
     words += [f"--{name}" for name in ("dev", "secure", "users", "insecure") if options.get(name)]
-    words += ["--no-dev"] if options.get("dev") is False else []
+    if options.get("dev") is False:
+        words.append("--no-dev")
     if options.get("timeout", TIMEOUT_S_DEFAULT) != TIMEOUT_S_DEFAULT:
         words += ["--timeout", f"{options['timeout']:g}"]
-    words += [word for setting in options.get("settings", ()) for word in ("--set", setting)]
+    for setting in options.get("settings", ()):
+        words += ["--set", setting]
     selection = [f"--test={target.name}"] if target.needs_selection else []
     return [*words, "--fault", rule, *selection, "--", *target.command]
 
@@ -114,7 +130,8 @@ def _at_time_of_event(entry: LogEntry) -> LogEntry:
 
 def _requests_around_fault(requests: Sequence[LogEntry]) -> list[LogEntry]:
     """Returns the requests for a report, without their messages, which could quote a value."""
-    shown = sorted(map(_at_time_of_event, filter(_is_worth_showing, requests)), key=lambda entry: entry.time)
-    at = next((position for position, entry in enumerate(shown) if entry.fault), 0)
-    nearby = shown[max(0, at - REQUESTS_BEFORE) : at + REQUESTS_AFTER + 1]
+    shown = [_at_time_of_event(entry) for entry in requests if _is_worth_showing(entry)]
+    shown.sort(key=lambda entry: entry.time)
+    fault_position = next((position for position, entry in enumerate(shown) if entry.fault), 0)
+    nearby = shown[max(0, fault_position - REQUESTS_BEFORE) : fault_position + REQUESTS_AFTER + 1]
     return [msgspec.structs.replace(entry, message="") for entry in nearby]

@@ -35,29 +35,34 @@ class Collection(msgspec.Struct):
 
 def pytest_targets(command: Sequence[str], collection: Collection) -> list[Target]:
     """Returns the collected tests. If possible, each one's command has its node ID in place of pytest's paths."""
-    start = _without_paths(command, collection)
+    prefix = _without_paths(command, collection)
     targets = []
     for name, path in collection.tests:
-        if start is None or "::" not in name or not name.isprintable():
+        if prefix is None or "::" not in name or not name.isprintable():
             targets.append(Target(name, tuple(command), is_pytest=True, needs_selection=True))
         else:
-            argument = f"{os.path.relpath(path, collection.working_dir)}::{name.partition('::')[2]}"
-            targets.append(Target(name, (*start, argument), is_pytest=True))
+            _, _, name_in_file = name.partition("::")
+            argument = f"{os.path.relpath(path, collection.working_dir)}::{name_in_file}"
+            targets.append(Target(name, (*prefix, argument), is_pytest=True))
     return targets
 
 
 def _without_paths(command: Sequence[str], collection: Collection) -> list[str] | None:
     """Returns the command without the arguments that select tests, or None unless it ends with pytest's arguments."""
     arguments = list(collection.arguments)
-    start = list(command[: max(0, len(command) - len(arguments))])
-    is_direct = bool(start) and PurePath(start[-1]).name in ("pytest", "py.test", "-mpytest")
-    if not is_direct or [*start, *arguments] != list(command) or collection.working_dir != str(Path.cwd()):
+    prefix_length = max(0, len(command) - len(arguments))
+    prefix = list(command[:prefix_length])
+    calls_pytest = bool(prefix) and PurePath(prefix[-1]).name in ("pytest", "py.test", "-mpytest")
+    ends_with_arguments = [*prefix, *arguments] == list(command)
+    if not calls_pytest or not ends_with_arguments or collection.working_dir != str(Path.cwd()):
         return None
-    if start[-2:-1] in (["make"], ["just"]) or any(path not in arguments for path in collection.paths):
-        return None  # The word is a target's name, or a configuration file adds paths.
+    if len(prefix) >= 2 and prefix[-2] in ("make", "just"):
+        return None  # `pytest` is the name of a target.
+    if any(path not in arguments for path in collection.paths):
+        return None  # A configuration file adds paths.
     if any(arguments.count(path) != collection.paths.count(path) for path in collection.paths):
         return None  # One of the words is an option's value, as in `--cov app app`.
-    return start + [argument for argument in arguments if argument not in collection.paths]
+    return prefix + [argument for argument in arguments if argument not in collection.paths]
 
 
 def validate_template(template: Sequence[str]) -> None:
@@ -73,10 +78,10 @@ def junit_targets(path: Path, template: Sequence[str]) -> list[tuple[Target, Obs
         root = ET.parse(path).getroot()  # noqa: S314 - the user's own test runner has written it
     except (OSError, ET.ParseError, LookupError, ValueError) as error:
         raise OperatorError(f"cannot read the JUnit file {path}: {error}", code=2) from error
-    found: dict[tuple[str, ...], tuple[Target, Observation]] = {}
+    tests_by_command: dict[tuple[str, ...], tuple[Target, Observation]] = {}
     names: set[str] = set()
-    used = {key for word in template for key in _PLACEHOLDER.findall(word)}
-    selects_suites = "suite_regex" in used and used.isdisjoint(("name", "name_regex"))
+    used_placeholders = {key for word in template for key in _PLACEHOLDER.findall(word)}
+    selects_suites = "suite_regex" in used_placeholders and used_placeholders.isdisjoint(("name", "name_regex"))
     outermost_suites = [root] if root.tag == "testsuite" else list(root)
     for outermost in outermost_suites:
         for case in outermost.iter("testcase"):
@@ -86,16 +91,18 @@ def junit_targets(path: Path, template: Sequence[str]) -> list[tuple[Target, Obs
             values["suite_regex"] = _escape_regex(suite)
             command = tuple(_expand(word, values) for word in template)
             result = _result_of(case)
-            if command in found:  # The template selects several tests at once.
-                if result.status == "failed" or found[command][1].status == "skipped":
-                    found[command] = found[command][0], result
+            if command in tests_by_command:  # The template selects several tests at once.
+                target, earlier_result = tests_by_command[command]
+                if result.status == "failed" or earlier_result.status == "skipped":
+                    tests_by_command[command] = target, result
                 continue
-            name = "::".join(filter(None, (values["classname"], values["name"])))
-            name = suite if selects_suites else name
-            name = f"{name} ({len(found) + 1})" if name in names else name
+            case_name = "::".join(filter(None, (values["classname"], values["name"])))
+            name = suite if selects_suites else case_name
+            if name in names:
+                name = f"{name} ({len(tests_by_command) + 1})"
             names.add(name)
-            found[command] = Target(name, command), result
-    return list(found.values())
+            tests_by_command[command] = Target(name, command), result
+    return list(tests_by_command.values())
 
 
 def _result_of(case: ET.Element) -> Observation:
@@ -104,7 +111,8 @@ def _result_of(case: ET.Element) -> Observation:
     for child in case:
         if child.tag in ("failure", "error"):
             text = child.text or ""
-            message = child.get("message", "").strip().partition("\n")[0][:LINE_CHARACTERS_MAX]
+            first_line, _, _ = child.get("message", "").strip().partition("\n")
+            message = first_line[:LINE_CHARACTERS_MAX]
             failure = failure_of_command(text, message or "see the JUnit file")
             return Observation(status="failed", failure=failure, output=text)
     return Observation(status="passed" if case.find("skipped") is None else "skipped")

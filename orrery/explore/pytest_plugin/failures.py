@@ -22,6 +22,7 @@ ITEMS_MAX = 100
 MESSAGE_CHARACTERS_MAX = 2000
 LINE_CHARACTERS_MAX = 300
 OUTPUT_CHARACTERS_MAX = 8000
+_FOREIGN_DIRECTORIES = frozenset({"site-packages", "dist-packages", "pytest_plugin", "orrery_explore"})
 
 
 def describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseException | None) -> dict[str, Any]:
@@ -30,55 +31,75 @@ def describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseEx
     if error is None:
         return {"phase": report.when, "message": output.strip().partition("\n")[0], "output": output}
     frames = list(traceback.walk_tb(error.__traceback__))
-    own = [(frame, line) for frame, line in frames if _is_in_project(frame, item.config.rootpath)]
-    location = source = ""
-    if own:
-        path = own[-1][0].f_code.co_filename
-        line = own[-1][1]
+    project_frames = [(frame, line) for frame, line in frames if _is_in_project(frame, item.config.rootpath)]
+    location = ""
+    source = ""
+    if project_frames:
+        innermost, line = project_frames[-1]
+        path = innermost.f_code.co_filename
         location = f"{_relative_path(path, item.config.rootpath)}:{line}"
         source = linecache.getline(path, line).strip()
-    # A test that collects its workers' exceptions, or inspects the result of `pytest.raises`, holds them in variables.
-    files = files_of_test(item)
-    in_test = (frame for frame, _ in frames if frame.f_code.co_filename in files)
-    held = [each for frame in in_test for value in list(frame.f_locals.values()) for each in _errors_in(value, 2)]
-    text = _text_of(error).strip().partition("\n")[0][:LINE_CHARACTERS_MAX]
+    held = _find_held_errors(item, [frame for frame, _ in frames])
+    first_line, _, _ = _text_of(error).strip().partition("\n")
+    text = first_line[:LINE_CHARACTERS_MAX]
+    is_about_logs = False
+    if project_frames and isinstance(error, AssertionError):
+        is_about_logs = checks_only_logs(*project_frames[-1])
     return {
         "phase": report.when,
         "message": text if text.startswith("assert ") else f"{type(error).__name__}: {text}".rstrip(": "),
         "location": location,
         "source": source,
         "output": output,
-        "is_about_logs": isinstance(error, AssertionError) and bool(own) and checks_only_logs(*own[-1]),
+        "is_about_logs": is_about_logs,
         "errors": describe_errors([error, *held]),
     }
 
 
+def _find_held_errors(item: pytest.Item, frames: list[FrameType]) -> list[BaseException]:
+    """Returns the exceptions in the test's variables, such as those of its workers, or results of `pytest.raises`."""
+    test_files = files_of_test(item)
+    held: list[BaseException] = []
+    for frame in frames:
+        if frame.f_code.co_filename in test_files:
+            for value in list(frame.f_locals.values()):
+                held += _errors_in(value, depth=2)
+    return held
+
+
 def describe_errors(errors: Iterable[BaseException]) -> list[dict[str, object]]:
     """Returns the types and messages of exceptions, followed by those of the exceptions that they wrap."""
-    found = list(errors)[:ERRORS_MAX]
-    for error in found:
+    collected = list(errors)[:ERRORS_MAX]
+    for error in collected:  # The loop also visits the exceptions that it appends.
         parts = [error.__cause__, error.__context__]
         with suppress(Exception):  # The application's `__getattr__` may raise anything.
             parts += error.args
             parts.append(getattr(error, "exceptions", None))
-        for inner in _errors_in([*parts, *vars(error).values()], 2):
-            if len(found) < ERRORS_MAX and not any(inner is each for each in found):
-                found.append(inner)
-    return [{"types": [each.__name__ for each in type(error).__mro__], "message": _text_of(error)} for error in found]
+        for inner in _errors_in([*parts, *vars(error).values()], depth=2):
+            is_new = all(inner is not known for known in collected)
+            if is_new and len(collected) < ERRORS_MAX:
+                collected.append(inner)
+    return [_describe_error(error) for error in collected]
+
+
+def _describe_error(error: BaseException) -> dict[str, object]:
+    return {"types": [base.__name__ for base in type(error).__mro__], "message": _text_of(error)}
 
 
 def _errors_in(value: object, depth: int) -> Iterator[BaseException]:
+    """Yields the exceptions in `value`, searching at most `depth` levels of containers."""
     kind = type(value)  # `isinstance` would evaluate a lazy proxy.
     if issubclass(kind, BaseException):
         yield value  # type: ignore[misc]  # Its type was checked.
     elif kind is pytest.ExceptionInfo:
-        yield from _errors_in(getattr(value, "_excinfo", None), 1)
+        yield from _errors_in(getattr(value, "_excinfo", None), depth=1)
     elif kind.__name__ in ("Future", "Task") and kind.__module__.startswith(("concurrent.", "asyncio.", "_asyncio")):
-        yield from _errors_in(getattr(value, "_exception", None), 0)
+        yield from _errors_in(getattr(value, "_exception", None), depth=0)
     elif depth and kind in (list, tuple, set, dict):
-        items: Any = value
-        for each in list(islice(items.values() if kind is dict else items, ITEMS_MAX)):
-            yield from _errors_in(each, depth - 1)
+        container: Any = value
+        items = container.values() if kind is dict else container
+        for item in list(islice(items, ITEMS_MAX)):
+            yield from _errors_in(item, depth - 1)
 
 
 def _text_of(error: BaseException) -> str:
@@ -90,7 +111,7 @@ def _text_of(error: BaseException) -> str:
 
 def _is_in_project(frame: FrameType, root: Path) -> bool:
     path = _relative_path(frame.f_code.co_filename, root)
-    return bool(path) and not {"site-packages", "dist-packages", "pytest_plugin", "orrery_explore"} & {*path.split("/")}
+    return bool(path) and _FOREIGN_DIRECTORIES.isdisjoint(path.split("/"))
 
 
 def _relative_path(path: str, root: Path) -> str:

@@ -29,14 +29,22 @@ class LoggedErrors:
         self._inode = fstat(descriptor).st_ino
 
     def add(self, logger_name: str, level: object, value: object) -> None:
-        """Records `value` if it is an exception. Client libraries and debug messages also log what they pass on."""
+        """Records `value` if it is an exception.
+
+        Client libraries and debug messages are ignored, because they also log exceptions that they raise again.
+        """
         if not issubclass(type(value), Exception):
             return
-        if isinstance(level, int) and level >= logging.INFO and logger_name.partition(".")[0] not in CLIENT_PACKAGES:
-            with suppress(Exception):  # The application must not notice.
-                status = fstat(self._descriptor)  # A daemon may have closed the descriptor, and reused its number.
-                if status.st_ino == self._inode and status.st_size < BYTES_MAX:
-                    write(self._descriptor, dumps(describe_errors([value])).encode() + b"\n")  # type: ignore[list-item]
+        if not isinstance(level, int) or level < logging.INFO:
+            return
+        package, _, _ = logger_name.partition(".")
+        if package in CLIENT_PACKAGES:
+            return
+        with suppress(Exception):  # The application must not notice.
+            status = fstat(self._descriptor)  # A daemon may have closed the descriptor, and reused its number.
+            if status.st_ino == self._inode and status.st_size < BYTES_MAX:
+                line = dumps(describe_errors([value])) + "\n"  # type: ignore[list-item]
+                write(self._descriptor, line.encode())
 
     def close(self) -> None:
         """Ignores later calls. A thread may still be inside one."""
@@ -45,7 +53,8 @@ class LoggedErrors:
     def read(self) -> list[dict[str, object]]:
         """Returns the fields of each `orrery.explore.observation.ErrorText`."""
         with suppress(OSError, ValueError):
-            return [each for line in pread(self._descriptor, BYTES_MAX, 0).split(b"\n")[:-1] for each in loads(line)]
+            *complete_lines, _ = pread(self._descriptor, BYTES_MAX, 0).split(b"\n")
+            return [error for line in complete_lines for error in loads(line)]
         return []
 
 
@@ -64,9 +73,10 @@ def record_logged_errors() -> Iterator[LoggedErrors]:
 
     def record_library_call(logger: object, frame: FrameType) -> None:
         level, values = _read_library_call(logger, frame)
-        found = [value for value in (sys.exc_info()[1], *values) if issubclass(type(value), Exception)]
-        if found and not _is_forwarded(frame):
-            for value in found:
+        candidates = (sys.exc_info()[1], *values)
+        exceptions = [value for value in candidates if issubclass(type(value), Exception)]
+        if exceptions and not _is_forwarded(frame):
+            for value in exceptions:
                 errors.add("", level, value)
 
     with tempfile.TemporaryFile("a+b") as file, ExitStack() as stack:
@@ -85,13 +95,15 @@ def record_logged_errors() -> Iterator[LoggedErrors]:
 def _read_library_call(logger: object, frame: FrameType) -> tuple[int, list[object]]:
     """Returns the level and the arguments of the call of loguru or structlog that is running in `frame`."""
     variables = frame.f_locals
-    names = ("method_name", "_Logger__level", "level")  # The others of loguru's methods are named after their level.
-    level: Any = next((variables[name] for name in names if name in variables), frame.f_code.co_name)
+    level_variables = ("method_name", "_Logger__level", "level")
+    method_name = frame.f_code.co_name  # The methods of loguru without such a variable are named after their level.
+    level: Any = next((variables[name] for name in level_variables if name in variables), method_name)
     if not isinstance(level, int):
         level = logging.DEBUG if level.lower() in ("trace", "debug") else logging.INFO
-    values = [*variables.values(), *vars(logger).get("_options", ())[:1]]  # loguru's `opt(exception=...)` is the first.
-    for _ in range(2):  # A keyword argument may be the result of `sys.exc_info`.
-        values = [each for value in values for each in _items_of(value)]
+    exception_option = vars(logger).get("_options", ())[:1]  # loguru's `opt(exception=...)` is its first option.
+    values = [*variables.values(), *exception_option]
+    for _ in range(2):  # Flattens two levels, because a keyword argument may be the tuple of `sys.exc_info`.
+        values = [item for value in values for item in _items_of(value)]
     return level, values
 
 

@@ -1,4 +1,4 @@
-"""Tells the requests that a test sends itself, to arrange or to check a state, from those of the application."""
+"""Distinguishes the requests that a test sends itself, to arrange or check a state, from those of the application."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ from .patches import find_class, observe_calls, observe_lookups
 
 CHANGES_MAX = 10_000
 FRAMES_MAX = 100
-"""The number of a task's creator's frames that are kept."""
+"""The maximum number of frames that are kept from the stack that created an asyncio task."""
+_SENT_BY_APPLICATION = (False, False)
+"""The `is_own` and `is_direct` values of a socket for which no change is recorded."""
 _TRANSPORT_PACKAGES = frozenset(
     {
         *("asyncio", "contextlib", "functools", "http", "socket", "ssl", "urllib", "unittest", __package__),
@@ -95,21 +97,27 @@ def record_origins(item: pytest.Item) -> Iterator[list[Origin]]:
             return
         port = int(address[1])
         is_direct = _find_caller_of_client(_list_calls(sys._getframe(), creators)) in test_code
-        sender = _is_sent_by_test(sys._getframe(), test_files), is_direct
+        is_own = _is_sent_by_test(sys._getframe(), test_files)
+        sender = (is_own, is_direct)
         if len(changes) >= CHANGES_MAX:
-            sender = False, False
-        if senders.get(port, (False, False)) != sender:
+            sender = _SENT_BY_APPLICATION
+        if senders.get(port, _SENT_BY_APPLICATION) != sender:
             senders[port] = sender
             changes.append(Origin(port, read_clock(), *sender))
 
     def record_native_sender(attribute: str, instance: object, _: FrameType) -> None:
         source = attrgetter(attribute)(instance)
-        if isinstance(source, int) or hasattr(source, "get_backend_pid"):
-            borrowed = _socket.socket(fileno=source if isinstance(source, int) else source.fileno())
-            try:
-                record_sender(borrowed)
-            finally:
-                borrowed.detach()
+        if isinstance(source, int):
+            descriptor = source
+        elif hasattr(source, "get_backend_pid"):  # A connection of psycopg2.
+            descriptor = source.fileno()
+        else:
+            return
+        borrowed = _socket.socket(fileno=descriptor)
+        try:
+            record_sender(borrowed)
+        finally:
+            borrowed.detach()  # The driver still owns the descriptor.
 
     with ExitStack() as stack:
         for module, name, method, attribute in _NATIVE_SENDERS:
@@ -132,9 +140,10 @@ def _package_of(frame: FrameType) -> str:
 def _is_sent_by_test(frame: FrameType | None, test_files: set[str]) -> bool:
     while frame is not None and _package_of(frame) in CLIENT_PACKAGES:
         frame = frame.f_back
-    return frame is not None and (
-        frame.f_code.co_filename in test_files or frame.f_code.co_filename.endswith("/conftest.py")
-    )
+    if frame is None:
+        return False
+    file = frame.f_code.co_filename
+    return file in test_files or file.endswith("/conftest.py")
 
 
 def _with_nested_code(code: object) -> Iterator[CodeType]:
@@ -151,10 +160,12 @@ def _list_calls(frame: FrameType | None, creators: weakref.WeakKeyDictionary[Any
     task = None
     with suppress(RuntimeError):  # This thread has no event loop.
         task = current_task()
-    root = getattr(task.get_coro(), "cr_frame", None) if task is not None and task in creators else None
+    task_frame = None
+    if task is not None and task in creators:
+        task_frame = getattr(task.get_coro(), "cr_frame", None)
     while frame is not None:
         yield _Call(_package_of(frame), frame.f_code)
-        if frame is root:
+        if frame is task_frame:
             yield from creators[task]
             return
         frame = frame.f_back

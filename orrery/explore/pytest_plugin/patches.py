@@ -14,7 +14,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 _retired: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
-"""The replacements whose time is over, each with the class's former attribute, or None if that was inherited.
+"""The replacements that no longer observe, each with the class's former attribute, or None if that was inherited.
 
 A test that has patched over a replacement puts it back in its teardown.
 """
@@ -76,8 +76,9 @@ def _replace(owner: Any, name: str, wrap: Callable[[Any], Any]) -> Iterator[None
     method = None
     if issubclass(type(owner), type):
         _restore(owner, name)
-        method = next((vars(each)[name] for each in owner.__mro__ if name in vars(each)), None)
-    if type(method) not in (FunctionType, MethodDescriptorType) or hasattr(method, "mock"):  # `autospec` sets it.
+        method = next((vars(base)[name] for base in owner.__mro__ if name in vars(base)), None)
+    is_ordinary_method = type(method) in (FunctionType, MethodDescriptorType)
+    if not is_ordinary_method or hasattr(method, "mock"):  # `autospec` creates a function with this attribute.
         yield
         return
     former = vars(owner).get(name)

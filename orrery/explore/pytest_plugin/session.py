@@ -50,7 +50,9 @@ class _Session:
     @pytest.hookimpl(hookwrapper=True, trylast=True)
     def pytest_runtest_call(self, item: pytest.Item) -> Iterator[None]:
         case: Any = getattr(item, "cls", None)
-        if not (case and issubclass(case, unittest.TestCase) and case.run.__module__.startswith("unittest.")):
+        is_unittest_case = bool(case) and issubclass(case, unittest.TestCase)
+        has_standard_runner = is_unittest_case and case.run.__module__.startswith("unittest.")
+        if not has_standard_runner:
             with self._body(item):
                 yield
             return
@@ -109,9 +111,9 @@ class Exploring(_Session):
         self._body_pid = 0
         """The process in which a test's body is running, or 0."""
         self._may_have_used_cluster = False
-        """Whether the application has run since the fork. Not every change of the cluster is in the request log."""
+        """Whether the application has run since the fork. The request log does not show every change of the cluster."""
         self.served_data_dir: str | None = None
-        """In a fork, the directory of the cluster for which `orrery.testing.plugin` calls the next three methods."""
+        """The directory of the cluster that `orrery.testing.plugin` uses through this object. None outside a fork."""
         self._collection_errors: list[str] = []
         self._logged: LoggedErrors | None = None
         self._stacks = os.open(stacks_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -141,7 +143,8 @@ class Exploring(_Session):
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
     def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
-        report = (yield).get_result()
+        outcome = yield
+        report = outcome.get_result()
         if report.failed:
             error = call.excinfo.value if call.excinfo else None
             logged = self._logged.read() if self._logged else []
@@ -156,15 +159,17 @@ class Exploring(_Session):
         config.pluginmanager.set_blocked("lfplugin")  # `--last-failed` must not remember the reruns.
         signal.signal(STACKS_SIGNAL, self._report_tasks)
         faulthandler.register(STACKS_SIGNAL, self._stacks, all_threads=True, chain=True)
+        tests = [] if config.option.collectonly else [[name, str(item.path)] for name, item in items.items()]
+        has_application_threads = any(map(_is_thread_of_application, threading.enumerate()))
         instruction = self._connection.call(
             "collected",
-            tests=[] if config.option.collectonly else [[name, str(item.path)] for name, item in items.items()],
+            tests=tests,
             errors=self._collection_errors,
             root_dir=str(config.rootpath),
             working_dir=str(config.invocation_params.dir),
             arguments=list(config.invocation_params.args),
             paths=list(config.option.file_or_dir),
-            can_fork=not any(map(_is_thread_of_application, threading.enumerate())),
+            can_fork=not has_application_threads,
         )
         while instruction:
             chosen = [items[name] for name in instruction["tests"]]
@@ -172,7 +177,8 @@ class Exploring(_Session):
             if not instruction["forks"]:
                 self._run_tests(chosen)
                 break
-            instruction = self._connection.call("exited", code=self._run_in_fork(chosen))
+            exit_code = self._run_in_fork(chosen)
+            instruction = self._connection.call("exited", code=exit_code)
         if not instruction.get("is_whole_suite"):
             session.testsfailed += 1  # `pytest && NEXT_STEP` must not continue.
         return True
@@ -184,7 +190,7 @@ class Exploring(_Session):
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # Python 3.12 warns about native threads. The first run shows any harm.
             pid = os.fork()
-        if not pid:
+        if pid == 0:
             try:
                 os.setpgid(0, 0)
                 self.served_data_dir = self.data_dir
@@ -195,16 +201,16 @@ class Exploring(_Session):
                 traceback.print_exc()
             finally:
                 os._exit(1)
-        status = os.waitpid(pid, 0)[1]
+        _, status = os.waitpid(pid, 0)
         with suppress(OSError):
             os.killpg(pid, signal.SIGKILL)
         return -os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
 
     def _run_tests(self, items: list[pytest.Item]) -> None:
-        for item, following in zip(items, [*items[1:], None]):
+        for item, next_item in zip(items, [*items[1:], None]):
             self._connection.send("test-start", pid=getpid())
             with mark_logger_mocks(), record_logged_errors() as self._logged:
-                item.config.hook.pytest_runtest_protocol(item=item, nextitem=following)
+                item.config.hook.pytest_runtest_protocol(item=item, nextitem=next_item)
             self._connection.send("test-end")
 
     def _report_error(self, error: BaseException) -> None:
@@ -247,7 +253,8 @@ def _is_fixture_of_application(definition: Any) -> bool:
 
 def _is_thread_of_application(thread: threading.Thread) -> bool:
     """Returns whether a fork would lack a thread that the tests may need. Some plugins have threads of their own."""
-    module = getattr(getattr(thread, "_target", None) or type(thread), "__module__", "")
+    target = getattr(thread, "_target", None) or type(thread)
+    module = getattr(target, "__module__", "")
     return thread is not threading.main_thread() and not str(module).startswith(_MODULES_WITH_IDLE_THREADS)
 
 

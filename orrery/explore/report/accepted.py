@@ -73,9 +73,10 @@ class AcceptedFindings:
         if not entry.get("test") or not entry.get("rule"):
             raise self._error(("finding", index), "a finding needs `test` and `rule`")
         try:
-            self._reasons[FindingKey.of(str(entry["test"]), str(entry["rule"]))] = str(entry.get("reason", ""))
+            key = FindingKey.of(str(entry["test"]), str(entry["rule"]))
         except ValueError as error:
             raise self._error(("finding", index, "rule"), str(error)) from error
+        self._reasons[key] = str(entry.get("reason", ""))
 
     def _error(self, key: KeyPath, message: str) -> OperatorError:
         return OperatorError(f"{self.path}, line {key_lines(self._text).get(key, 1)}: {message}", code=2)
@@ -86,10 +87,13 @@ class AcceptedFindings:
 
     def add(self, reruns: Iterable[Rerun]) -> int:
         """Appends the reruns that have no entry, and returns their number. Raises OperatorError."""
-        added = {FindingKey.of(each.test, each.rule): each for each in reruns if self.reason(each) is None}
+        added = {FindingKey.of(rerun.test, rerun.rule): rerun for rerun in reruns if self.reason(rerun) is None}
         if not added:
             return 0
-        text = (self._text.replace("\r\n", "\n").rstrip("\n") + "\n") if self._text else _HEADER
+        uses_crlf = "\r\n" in self._text
+        text = _HEADER
+        if self._text:
+            text = self._text.replace("\r\n", "\n").rstrip("\n") + "\n"
         for key, rerun in added.items():
             lines = (to_toml_line("test", key.test), to_toml_line("rule", rerun.rule), to_toml_line("reason", ""))
             text += "\n[[finding]]\n" + "\n".join(lines) + "\n"
@@ -97,7 +101,7 @@ class AcceptedFindings:
             parse_toml(text)
         except ValueError as error:
             raise OperatorError(f"cannot add to {self.path}: write its entries as [[finding]] tables") from error
-        write_file(self.path, text.replace("\n", "\r\n") if "\r\n" in self._text else text)
+        write_file(self.path, text.replace("\n", "\r\n") if uses_crlf else text)
         self._text = text
         self._reasons |= dict.fromkeys(added, "")
         return len(added)

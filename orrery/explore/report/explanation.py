@@ -110,7 +110,9 @@ def describe(rerun: Rerun) -> str:
     """Returns a phrase such as `wrong result when the response to redis:INCR on visits is lost`."""
     rule = Rule.parse(rerun.rule)
     entry = faulted_request(rerun)
-    code = rule.code or (entry.fault.partition("=")[2] if entry else "")
+    code = rule.code
+    if not code and entry is not None:
+        _, _, code = entry.fault.partition("=")
     event = _EVENTS[rule.kind].format(
         request=name_request(rerun), error=f"the error {code}" if code else "an error", delay=f"{rule.delay_s:g} s"
     )
@@ -136,31 +138,31 @@ def find_cause(rerun: Rerun) -> Cause:
     rule = Rule.parse(rerun.rule)
     faulted = faulted_request(rerun)
     if rerun.outcome == "hang":
-        is_pop = faulted is not None and ("POP" in faulted.operation or "MOVE" in faulted.operation)
-        if rerun.was_applied_twice and not is_pop:  # A second pop takes another element, and the first stays lost.
-            return APPLIED_TWICE
-        has_lost_result = rule.kind in ("drop-response", "error-after") and faulted and is_applied_write(faulted)
-        return HANG_AFTER_WRITE if has_lost_result else HANG
+        return _find_cause_of_hang(rerun, rule, faulted)
     if rule.kind in _CAUSES:
         return _CAUSES[rule.kind]
     if rerun.was_applied_twice and rerun.was_retried:
         return COMMITTED_TWICE if faulted is not None and faulted.protocol == "postgres" else APPLIED_TWICE
     # A request is logged with the time of its arrival, so those up to the faulted one began before the fault.
-    count = 0 if faulted is None else rerun.requests.index(faulted)
-    if outlasts_expiry(rerun.requests[: count + 1], rule.delay_s) and _was_overtaken(rerun, count, rule.delay_s):
+    position = 0 if faulted is None else rerun.requests.index(faulted)
+    has_expired = outlasts_expiry(rerun.requests[: position + 1], rule.delay_s)
+    if has_expired and _was_overtaken(rerun, position, rule.delay_s):
         return EXPIRED
     if rerun.was_applied_twice:
         return APPLIED_TWICE
     is_applied = rule.kind not in ("drop-request", "error")
-    if faulted is not None and rerun.was_retried and rule.kind not in DELAY_KINDS and _rolls_back(faulted):
-        return ROLLED_BACK
-    if is_applied and rerun.was_retried and (faulted is None or is_applied_write(faulted)):
-        return RETRY_SAW_FIRST_ATTEMPT
-    if rule.kind in DELAY_KINDS:
+    is_delay = rule.kind in DELAY_KINDS
+    if rerun.was_retried:
+        if faulted is not None and not is_delay and _rolls_back(faulted):
+            return ROLLED_BACK
+        may_have_written = faulted is None or is_applied_write(faulted)
+        if is_applied and may_have_written:
+            return RETRY_SAW_FIRST_ATTEMPT
+    if is_delay:
         return SLOW
     if rerun.was_retried:
         return RETRY_WAS_NOT_ENOUGH
-    applied_count = count + 1 if is_applied else count
+    applied_count = position + 1 if is_applied else position
     writes = [entry for entry in rerun.requests[:applied_count] if is_applied_write(entry)]
     if any(entry.operation in ACKNOWLEDGEMENTS for entry in writes):
         return ACKNOWLEDGED_EARLY
@@ -171,6 +173,16 @@ def find_cause(rerun: Rerun) -> Cause:
     return SWALLOWED
 
 
+def _find_cause_of_hang(rerun: Rerun, rule: Rule, faulted: LogEntry | None) -> Cause:
+    is_pop = faulted is not None and ("POP" in faulted.operation or "MOVE" in faulted.operation)
+    if rerun.was_applied_twice and not is_pop:  # A second pop takes another element, and the first stays lost.
+        return APPLIED_TWICE
+    has_lost_result = rule.kind in ("drop-response", "error-after")
+    if has_lost_result and faulted is not None and is_applied_write(faulted):
+        return HANG_AFTER_WRITE
+    return HANG
+
+
 def _rolls_back(faulted: LogEntry) -> bool:
     """Returns whether a request's error or lost connection has ended a transaction without a commit."""
     return hints_of(faulted).is_in_transaction or (faulted.operation == "COMMIT" and not hints_of(faulted).is_applied)
@@ -178,9 +190,9 @@ def _rolls_back(faulted: LogEntry) -> bool:
 
 def _was_overtaken(rerun: Rerun, position: int, delay_s: float) -> bool:
     """Returns whether another client has written during a delay. The same request could be a retry."""
-    late = rerun.requests[position]
-    during = (entry for entry in rerun.requests[position + 1 :] if entry.time < late.time + delay_s)
-    return any(is_applied_write(entry) and not is_same_request(entry, late) for entry in during)
+    delayed = rerun.requests[position]
+    during = (entry for entry in rerun.requests[position + 1 :] if entry.time < delayed.time + delay_s)
+    return any(is_applied_write(entry) and not is_same_request(entry, delayed) for entry in during)
 
 
 def replay_command(rerun: Rerun) -> str:
@@ -189,7 +201,11 @@ def replay_command(rerun: Rerun) -> str:
 
 
 def _quote_with_escapes(word: str) -> str:
-    data = word.encode(errors="surrogateescape")
-    return (
-        "$'" + "".join(chr(byte) if 32 <= byte < 127 and byte not in b"'\\" else f"\\{byte:03o}" for byte in data) + "'"
-    )
+    parts = []
+    for byte in word.encode(errors="surrogateescape"):
+        is_printable_ascii = ord(" ") <= byte <= ord("~")
+        if is_printable_ascii and byte not in b"'\\":
+            parts.append(chr(byte))
+        else:
+            parts.append(f"\\{byte:03o}")
+    return "$'" + "".join(parts) + "'"

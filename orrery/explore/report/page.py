@@ -42,10 +42,14 @@ class _Markup(str):
 def _tag(name: str, *children: str, **attributes: str) -> _Markup:
     """Returns an element. Every child that is not itself an element is escaped."""
     pairs = "".join(f' {key.rstrip("_")}="{html.escape(value)}"' for key, value in attributes.items() if value)
-    content = (
-        each if isinstance(each, _Markup) else html.escape(escape_unprintable(each, "\n\t")) for each in children
-    )
-    return _Markup(f"<{name}{pairs}>{''.join(content)}</{name}>")
+    content = "".join(_escape(child) for child in children)
+    return _Markup(f"<{name}{pairs}>{content}</{name}>")
+
+
+def _escape(text: str) -> str:
+    if isinstance(text, _Markup):
+        return text
+    return html.escape(escape_unprintable(text, "\n\t"))
 
 
 def _table(heads: Sequence[str], rows: Iterable[_Markup], class_: str = "") -> _Markup:
@@ -85,14 +89,15 @@ def _render_sections(summary: Summary) -> Iterator[_Markup]:
         yield _table(("test", "rule", "reason"), rows, "skipped")
     if exploration.skipped_tests:
         yield _tag("h2", "Not explored")
-        yield _table(("test", "reason"), (_row(*pair) for pair in exploration.skipped_tests.items()), "skipped")
+        rows = (_row(test, reason) for test, reason in exploration.skipped_tests.items())
+        yield _table(("test", "reason"), rows, "skipped")
     by_test = defaultdict[str, list[Rerun]](list)
     for rerun in sorted(exploration.reruns, key=lambda rerun: (rerun.test, rerun.rule)):
         by_test[rerun.test].append(rerun)
     if by_test:
         yield _tag("h2", "All reruns")
     for test, reruns in by_test.items():
-        rows = (_row(each.rule, each.outcome, each.message, class_=each.outcome) for each in reruns)
+        rows = (_row(rerun.rule, rerun.outcome, rerun.message, class_=rerun.outcome) for rerun in reruns)
         heading = _tag("summary", _tag("code", test), f": {format_count(len(reruns), 'rerun')}")
         yield _tag("details", heading, _table(("rule", "outcome", "failure"), rows, "reruns"))
 
@@ -120,19 +125,18 @@ def _render_rerun(rerun: Rerun) -> Iterator[_Markup]:
 
 def _render_timeline(rerun: Rerun) -> Iterator[_Markup]:
     start_s = min(entry.time for entry in rerun.requests)
-    span_s = max(max(entry.time + entry.duration_s for entry in rerun.requests) - start_s, 1e-6)
+    end_s = max(entry.time + entry.duration_s for entry in rerun.requests)
+    span_s = max(end_s - start_s, 1e-6)  # Prevents a division by zero.
     for entry in rerun.requests:
         offset_s = entry.time - start_s
-        bar = f"margin-left:{offset_s / span_s:.1%};width:{entry.duration_s / span_s:.1%}"
+        bar_style = f"margin-left:{offset_s / span_s:.1%};width:{entry.duration_s / span_s:.1%}"
+        bar = _tag("div", class_="bar", style=bar_style, title=f"{entry.duration_s * 1000:.1f} ms")
         if entry.fault:
             row_class = "faulted"
         elif entry.outcome in ("ok", "received"):
             row_class = ""
         else:
             row_class = "error"
-        yield _tag(
-            "tr",
-            *(_tag("td", cell) for cell in (f"{offset_s:.3f} s", name_entry(entry), describe_outcome(entry))),
-            _tag("td", _tag("div", class_="bar", style=bar, title=f"{entry.duration_s * 1000:.1f} ms"), class_="track"),
-            class_=row_class,
-        )
+        texts = (f"{offset_s:.3f} s", name_entry(entry), describe_outcome(entry))
+        cells = [_tag("td", text) for text in texts]
+        yield _tag("tr", *cells, _tag("td", bar, class_="track"), class_=row_class)

@@ -55,15 +55,23 @@ class _Traits(NamedTuple):
             return (self.cause, self.test) == (other.cause, other.test)
         if (self.cause == COMMITTED_TWICE) != (other.cause == COMMITTED_TWICE):  # Unrelated transactions share a table.
             return False
-        one = self.resource
-        two = other.resource
-        overlaps = "*" not in (one, two) and (fnmatchcase(one, two) or fnmatchcase(two, one))
+        if self.operation != other.operation:
+            return False
         is_same_line = bool(self.location) and self.location == other.location
-        return self.operation == other.operation and (one == two or overlaps or is_same_line)
+        return is_same_line or _resources_overlap(self.resource, other.resource)
 
     def has_same_failure(self, other: "_Traits") -> bool:
         is_same = (self.test, self.location, self.message) == (other.test, other.location, other.message)
         return is_same and bool(self.location) and not _BARE_ASSERTION.fullmatch(self.message)
+
+
+def _resources_overlap(one: str, other: str) -> bool:
+    """Returns whether two resource patterns are equal, or one matches the other. A bare `*` matches only itself."""
+    if one == other:
+        return True
+    if "*" in (one, other):
+        return False
+    return fnmatchcase(one, other) or fnmatchcase(other, one)
 
 
 class Summary:
@@ -71,15 +79,21 @@ class Summary:
 
     def __init__(self, exploration: Exploration, accepted_reason: Callable[[Rerun], str | None]) -> None:
         self.exploration = exploration
-        notable = [
-            rerun
-            for rerun in sorted(exploration.reruns, key=lambda rerun: (rerun.test, rerun.rule))
-            if rerun.is_finding or (rerun.was_applied_twice and rerun.outcome == "tolerated")
-        ]
-        self.accepted = [(rerun, reason) for rerun in notable if (reason := accepted_reason(rerun)) is not None]
-        notable = [rerun for rerun in notable if accepted_reason(rerun) is None]
-        self.findings = [rerun for rerun in notable if rerun.is_finding]
-        self.warnings = [rerun for rerun in notable if not rerun.is_finding]
+        self.accepted: list[tuple[Rerun, str]] = []
+        """The accepted findings and warnings, each with its reason."""
+        self.findings: list[Rerun] = []
+        self.warnings: list[Rerun] = []
+        for rerun in sorted(exploration.reruns, key=lambda rerun: (rerun.test, rerun.rule)):
+            is_warning = rerun.was_applied_twice and rerun.outcome == "tolerated"
+            if not rerun.is_finding and not is_warning:
+                continue
+            reason = accepted_reason(rerun)
+            if reason is not None:
+                self.accepted.append((rerun, reason))
+            elif rerun.is_finding:
+                self.findings.append(rerun)
+            else:
+                self.warnings.append(rerun)
         self.finding_groups = _group(self.findings)
         self.warning_groups = _group(self.warnings)
 
@@ -110,7 +124,8 @@ class Summary:
         outcomes = Counter(rerun.outcome for rerun in exploration.reruns)
         counts = ", ".join(f"{count} {outcome}" for outcome, count in outcomes.most_common())
         runs = f"{format_count(len(exploration.reruns), 'rerun')} of {format_count(len(exploration.tests), 'test')}"
-        lines = [f"{runs} in {format_elapsed(exploration.duration_s)}{': ' if counts else ''}{counts}."]
+        totals = f"{runs} in {format_elapsed(exploration.duration_s)}"
+        lines = [f"{totals}: {counts}." if counts else f"{totals}."]
         if exploration.stop_reason and exploration.stop_reason != self.problem:
             lines.append(f"The exploration stopped early: {exploration.stop_reason}.")
         if exploration.unexplored:
@@ -129,18 +144,22 @@ class Summary:
 
 def _without_last_segment(name: str) -> str:
     """Writes `*` for the last of three or more segments, which usually identifies one of many equal objects."""
-    end = max(name.rfind(":"), name.rfind("/"))
-    return name[: end + 1] + "*" if name.count(":") + name.count("/") > 1 else name
+    separator_count = name.count(":") + name.count("/")
+    if separator_count < 2:
+        return name
+    last_separator = max(name.rfind(":"), name.rfind("/"))
+    return name[: last_separator + 1] + "*"
 
 
 def _group(reruns: Iterable[Rerun]) -> list[Group]:
     """Compares each rerun only with the first of each group, so that a chain of similarities merges nothing."""
     groups: list[tuple[_Traits, Group]] = []
-    # The first of a group is shown, and should replay quickly.
+    # Delays sort last, because the first rerun of a group is shown and should replay quickly.
     for rerun in sorted(reruns, key=lambda rerun: " delay" in rerun.rule):
         traits = _Traits.of(rerun)
         group = next((group for first, group in groups if first.has_same_request(traits)), None)
-        group = group or next((group for first, group in groups if first.has_same_failure(traits)), None)
+        if group is None:
+            group = next((group for first, group in groups if first.has_same_failure(traits)), None)
         if group is None:
             groups.append((traits, Group(traits.cause, [rerun])))
         else:
