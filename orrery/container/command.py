@@ -82,12 +82,19 @@ def run(advertise_kafka: str | None, insecure: bool, data_dir: str) -> int:
         print_log = partial(_print_new_lines, log)
         print_log()
         apply_create(directory, state, project, print_log)
-        write_atomically(health_file, "".join(f"{node.ports['admin']}\n" for node in cluster_nodes(state)))
-        ports = (f"{each.name} {each.number}" for name in state.services for each in standard_ports(state, name))
-        mode = f"Development mode: {'on' if state.dev else 'off'}"
-        print(mode, f"Ports: {', '.join(ports) or 'none'}", READY_LINE, sep="\n", flush=True)
+        admin_ports = [node.ports["admin"] for node in cluster_nodes(state)]
+        write_atomically(health_file, "".join(f"{port}\n" for port in admin_ports))
+        _print_ready(state)
         _watch(supervisor, print_log)
     return 0
+
+
+def _print_ready(state: ClusterState) -> None:
+    ports = []
+    for service in state.services:
+        ports += [f"{port.name} {port.number}" for port in standard_ports(state, service)]
+    mode = f"Development mode: {'on' if state.dev else 'off'}"
+    print(mode, f"Ports: {', '.join(ports) or 'none'}", READY_LINE, sep="\n", flush=True)
 
 
 def _advertise_kafka(directory: ClusterDirectory, address: str, source: str) -> None:
@@ -106,12 +113,12 @@ def _start(supervisor: Supervisor, project: Project, cleanup: ExitStack) -> tupl
     if conflicts := find_conflicts(directory.root):
         raise OperatorError(f"{conflicts[0]} has the name of one of Orrery's files; use an empty volume")
     with directory.locked(), ExitStack() as reservation:
-        known = directory.load()
+        stored = directory.load()
         base = None
-        if known is not None and supervisor.running_nodes(known):
+        if stored is not None and supervisor.running_nodes(stored):
             raise OperatorError(f"the cluster in {directory.root} is already running")
-        is_new = not supervisor.is_running_or_has_data(known)
-        if supervisor.can_move_ports(known):
+        is_new = not supervisor.is_running_or_has_data(stored)
+        if supervisor.can_move_ports(stored):
             base = reservation.enter_context(reserve_ports(HOST, layout.PORT_SPAN, chosen_numbers(options.ports)))
         dev = True if is_new and options.dev is None else options.dev
         state = supervisor.prepare_state(
@@ -122,7 +129,8 @@ def _start(supervisor: Supervisor, project: Project, cleanup: ExitStack) -> tupl
             _configure_kafka(directory, state)
         if is_new:
             record_new_cluster(directory, project)
-        log = cleanup.enter_context(closing(LogFollower(directory.log_path(next(iter(state.nodes))))))
+        first_node = next(iter(state.nodes))  # Nodes that share a process share the log of the first one.
+        log = cleanup.enter_context(closing(LogFollower(directory.log_path(first_node))))
         cleanup.callback(_stop, supervisor, log)
         supervisor.start_all(state, lambda *_: None)
     return state, log
@@ -131,7 +139,8 @@ def _start(supervisor: Supervisor, project: Project, cleanup: ExitStack) -> tupl
 def _require_servers(options: ClusterOptions) -> None:
     """Raises OperatorError if the image lacks the external server of a service."""
     for name in options.services or ():
-        if SERVICES[name].runs_external_server and not options.settings.get(name, {}).get(f"{name}.bin_dir"):
+        has_own_binaries = bool(options.settings.get(name, {}).get(f"{name}.bin_dir"))
+        if SERVICES[name].runs_external_server and not has_own_binaries:
             try:
                 check_installation(ClusterDirectory(os.devnull), None, name, name)
             except OperatorError as error:
@@ -141,10 +150,13 @@ def _require_servers(options: ClusterOptions) -> None:
 
 def _configure_kafka(directory: ClusterDirectory, state: ClusterState) -> None:
     """Advertises the Kafka port as published under the same number, unless the environment names another address."""
-    if port := next((each.number for each in standard_ports(state, "broker") if each.name == "kafka"), None):
-        _advertise_kafka(directory, os.environ.get(KAFKA_VARIABLE) or join_address(HOST, port), KAFKA_VARIABLE)
-        file = directory.root / "config" / KAFKA_ADDRESS_FILE
-        state.settings.setdefault("broker", {})["broker.published_address_file"] = str(file)
+    kafka_port = next((port.number for port in standard_ports(state, "broker") if port.name == "kafka"), None)
+    if not kafka_port:
+        return
+    address = os.environ.get(KAFKA_VARIABLE) or join_address(HOST, kafka_port)
+    _advertise_kafka(directory, address, KAFKA_VARIABLE)
+    file = directory.root / "config" / KAFKA_ADDRESS_FILE
+    state.settings.setdefault("broker", {})["broker.published_address_file"] = str(file)
 
 
 def _print_new_lines(log: LogFollower) -> None:
@@ -161,20 +173,30 @@ def _watch(supervisor: Supervisor, print_log: Callable[[], None]) -> None:
     while True:
         time.sleep(WATCH_S)
         print_log()
-        with suppress(ChildProcessError):  # As PID 1, this process inherits all orphans.
-            while os.waitpid(-1, os.WNOHANG)[0]:
-                pass
-        if (state := directory.load()) is not None and supervisor.running_nodes(state):
+        _reap_orphans()
+        state = directory.load()
+        if state is not None and supervisor.running_nodes(state):
             continue
         state = None
         # `orrery restart` holds the lock while the process is down, and `orrery reset` removes the directory.
         with suppress(FileNotFoundError), directory.locked():
             state = directory.load()
-        desired = {node.desired for node in state.nodes.values()} if state is not None else {"stopped"}
+        if state is None:
+            return
+        desired = {node.desired for node in state.nodes.values()}
         if desired == {"stopped"}:
             return
-        if state is not None and "running" in desired and not supervisor.running_nodes(state):
+        if "running" in desired and not supervisor.running_nodes(state):
             raise OperatorError("the cluster's process exited unexpectedly")
+
+
+def _reap_orphans() -> None:
+    """Reaps all exited children. As PID 1, this process inherits all orphans."""
+    with suppress(ChildProcessError):
+        while True:
+            pid, _ = os.waitpid(-1, os.WNOHANG)
+            if pid == 0:
+                return
 
 
 def _stop(supervisor: Supervisor, log: LogFollower) -> None:

@@ -16,7 +16,7 @@ INIT_FOLDERS = (Path("/docker-entrypoint-initaws.d"), Path("/etc/localstack/init
 DEFAULT_SERVICES = ("cache", "broker", "objects", "documents", "scheduler", "notifications")
 """Redis, Kafka, all AWS APIs and the mail catcher."""
 _ACCEPTED_SETTINGS = ("ORRERY_LOG__", "ORRERY_ADMIN__LISTEN")
-"""The nodes obey the first, and the image sets the second for `orrery serve`."""
+"""The prefixes of permitted variables. The nodes read the first, and the image sets the second for `orrery serve`."""
 _FOREIGN_PASSWORDS = (
     "MINIO_ROOT_PASSWORD",
     "MINIO_SECRET_KEY",
@@ -34,21 +34,28 @@ def container_project(environment: Mapping[str, str]) -> Project:
     without_file = Project(Path(tempfile.gettempdir(), PROJECT_FILE), "")
     project = load_project(MOUNTED_PROJECT) if MOUNTED_PROJECT.exists() else without_file
     project.services = _chosen_services(environment) or project.services or list(DEFAULT_SERVICES)
-    project.settings[:0] = implied_settings(environment.get("ORRERY_SERVICES", "").replace(",", " ").split())
+    service_names = environment.get("ORRERY_SERVICES", "").replace(",", " ").split()
+    project.settings[:0] = implied_settings(service_names)  # The file's own settings follow, and override these.
     if not isinstance(project.ports, dict):
         project.ports = {}
     listed = {(project.path.parent / entry).resolve() for entry in project.init}
-    project.init += [str(path) for path in INIT_FOLDERS if path.is_dir() and not {path, path.parent} & listed]
-    if region := environment.get("AWS_DEFAULT_REGION") or environment.get("DEFAULT_REGION"):
+    for folder in INIT_FOLDERS:
+        is_listed = folder in listed or folder.parent in listed
+        if folder.is_dir() and not is_listed:
+            project.init.append(str(folder))
+    region = environment.get("AWS_DEFAULT_REGION") or environment.get("DEFAULT_REGION")
+    if region:
         regions = dict.fromkeys(("AWS_REGION", "AWS_DEFAULT_REGION"), region.replace("$", "$$"))
-        project.env = regions | project.env | regions  # They come first, because other entries can refer to them.
+        # The regions come first, because other entries can refer to them. They also override the file's values.
+        project.env = regions | project.env | regions
     return project
 
 
 def _check_ignored_variables(environment: Mapping[str, str]) -> None:
     """Raises OperatorError for a setting of `orrery serve`, and warns about the passwords of other images."""
     for name in sorted(name for name, value in environment.items() if value):
-        if name.startswith("ORRERY_") and "__" in name and not name.startswith(_ACCEPTED_SETTINGS):
+        is_setting = name.startswith("ORRERY_") and "__" in name
+        if is_setting and not name.startswith(_ACCEPTED_SETTINGS):
             raise OperatorError(f"{name} applies only to `orrery serve`; use {MOUNTED_PROJECT} instead", code=2)
         if name in _FOREIGN_PASSWORDS:
             print_error(f"warning: {name} is ignored; authentication is configured in {MOUNTED_PROJECT}")
@@ -63,8 +70,8 @@ def _chosen_services(environment: Mapping[str, str]) -> list[str]:
                 f"ORRERY_SERVICES: there is no service {unknown[0]!r}; there are: {', '.join(SERVICES)}", 2
             )
         return names
-    # Old versions of LocalStack accept NAME:PORT.
-    apis = [each.partition(":")[0] for each in environment.get("SERVICES", "").lower().replace(",", " ").split()]
+    entries = environment.get("SERVICES", "").lower().replace(",", " ").split()
+    apis = [entry.partition(":")[0] for entry in entries]  # Old versions of LocalStack accept NAME:PORT.
     services = {api: _LOCALSTACK_NAMES.get(api) or service_name(api) for api in apis}
     absent = [api for api, service in services.items() if service not in SERVICES]
     if absent and len(absent) == len(services):
