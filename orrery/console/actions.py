@@ -56,7 +56,10 @@ class ActionRunner:
         except DECODE_ERRORS as error:
             raise HttpError(400, str(error)) from error
         known = self._directory.require_state().nodes
-        if bool(action.nodes) is (action.command == "heal") or any(node not in known for node in action.nodes):
+        needs_nodes = action.command != "heal"  # `heal` applies to the whole cluster.
+        has_nodes = bool(action.nodes)
+        has_unknown_node = any(node not in known for node in action.nodes)
+        if has_nodes != needs_nodes or has_unknown_node:
             raise HttpError(400, f"`nodes` must name some of: {', '.join(known)}")
         if self._running >= RUNNING_MAX:
             raise HttpError(429, "too many commands are running")
@@ -84,8 +87,10 @@ class ActionRunner:
                         else:
                             for node in nodes:
                                 supervisor.kill(node)
-                case "pause" | "resume":
-                    (faults.pause if action.command == "pause" else faults.resume)(directory, nodes)
+                case "pause":
+                    faults.pause(directory, nodes)
+                case "resume":
+                    faults.resume(directory, nodes)
                 case "partition":
                     faults.partition(directory, [[node] for node in nodes], one_way=action.one_way)
                 case "heal":

@@ -90,16 +90,19 @@ class PageCalls:
                 token, aws_credentials = access.users.delegate(user)
                 http = self._create_client(token)
                 stack.callback(http.close)
-                context = CallContext(create_api(service, http), token, user.name, aws_credentials, True)
+                api = create_api(service, http)
+                context = CallContext(api, token, user.name, aws_credentials, may_read_protected_data=True)
+            concurrency_limit = nullcontext() if call.changes_data else self._limit_reads(request.path)
             try:
-                async with nullcontext() if call.changes_data else self._limit_reads(request.path):
+                async with concurrency_limit:
                     result = await call.run(context, parameters)
             except OSError as error:
                 raise HttpError(503, f"{service} did not respond: {str(error) or type(error).__name__}") from error
             if not isinstance(result, Download):
                 return Response(200, msgspec.json.encode(result), "application/json")
             headers = [("content-disposition", "attachment")]
-            return Response(200, _stream(result, stack.pop_all()), "application/octet-stream", headers, result.size)
+            body = _stream(result, stack.pop_all())  # The stream closes the user's client when the download ends.
+            return Response(200, body, "application/octet-stream", headers, result.size)
 
 
 async def _stream(download: Download, clients: AsyncExitStack) -> AsyncIterator[bytes]:

@@ -58,17 +58,17 @@ class DiscoveredCluster(LocalCluster):
         super().__init__(directory)
         self.registry = RegistryDiscovery(registries)
         self._nodes: dict[str, Node] = {}
-        self._found_s = -DISCOVERY_INTERVAL_S
+        self._last_discovery_s = -DISCOVERY_INTERVAL_S
 
     def known_nodes(self) -> list[Node]:
         return sort_nodes(list(self._nodes.values()))
 
     def nodes(self) -> list[Node]:
         """Returns the discovered nodes. Raises OperatorError until a registry has listed one."""
-        if time.monotonic() - self._found_s >= DISCOVERY_INTERVAL_S:
+        if time.monotonic() - self._last_discovery_s >= DISCOVERY_INTERVAL_S:
             try:
                 self._nodes |= {node.name: node for node in self.registry.nodes()}
-                self._found_s = time.monotonic()
+                self._last_discovery_s = time.monotonic()
             except OperatorError:
                 if not self._nodes:
                     raise
@@ -77,9 +77,8 @@ class DiscoveredCluster(LocalCluster):
     def status_report(self, nodes: Sequence[Node]) -> StatusReport:
         with ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX) as pool:
             rows = with_placement(list(pool.map(_status_row, nodes)))
-        return with_health_and_quorum(
-            rows, fetch_registry_health(nodes, [row.node for row in rows if row.pid is not None])
-        )
+        responding_nodes = [row.node for row in rows if row.pid is not None]
+        return with_health_and_quorum(rows, fetch_registry_health(nodes, responding_nodes))
 
     def service_api(self, service: str, http: HttpClient) -> ServiceApiClient:
         return _DiscoveredServiceApi(service, self.directory, http, self._nodes)

@@ -44,8 +44,8 @@ class ClusterObserver:
         self._rates: dict[str, ProcessRates] = {}
         self._applications: list[ApplicationStatus] = []
         self._poll_task: asyncio.Task[ClusterSnapshot] | None = None
-        self._began_s = 0.0
-        self._measured_s = 0.0
+        self._poll_started_s = 0.0
+        self._last_scrape_s = 0.0
         self._poll_requested = asyncio.Event()
         self.moments: deque[PlotPoint] = deque(maxlen=PLOT_POINTS_MAX)
         self._changes: deque[HistoryEntry] = deque(maxlen=CHANGES_MAX)
@@ -74,54 +74,58 @@ class ClusterObserver:
     async def record_history(self) -> None:
         while True:
             with suppress(OperatorError, OSError):  # No cluster exists, or the disk is full.
-                remembered = (await self.next_snapshot()).history_entry
-                self._history.append(msgspec.to_builtins(remembered.moment), remembered.state_fields)
+                snapshot = await self.next_snapshot()
+                entry = snapshot.history_entry
+                self._history.append(msgspec.to_builtins(entry.moment), entry.state_fields)
             await asyncio.sleep(EVERY_S)
 
     def load_history(self) -> tuple[list[PlotPoint], list[HistoryEntry]]:
         """Returns the recorded plot points and process state changes with which a new console page starts."""
-        found = [line for file in self._history.files for line in _read_history_entries(file)]
-        moments_s = self.moments[0].at_s if self.moments else math.inf
-        changes_s = self._changes[0].moment.at_s if self._changes else math.inf
-        return (
-            [line.moment for line in found if line.moment.at_s < moments_s] + list(self.moments),
-            [line for line in found if line.processes and line.moment.at_s < changes_s] + list(self._changes),
-        )
+        stored = [entry for file in self._history.files for entry in _read_history_entries(file)]
+        # Stored entries cover only the time before the oldest entry in memory.
+        oldest_point_s = self.moments[0].at_s if self.moments else math.inf
+        oldest_change_s = self._changes[0].moment.at_s if self._changes else math.inf
+        stored_points = [entry.moment for entry in stored if entry.moment.at_s < oldest_point_s]
+        stored_changes = [entry for entry in stored if entry.processes and entry.moment.at_s < oldest_change_s]
+        return [*stored_points, *self.moments], [*stored_changes, *self._changes]
 
     async def _poll(self) -> ClusterSnapshot:
-        await wait_for_event(self._poll_requested, self._began_s + INTERVAL_S - time.monotonic())
+        await wait_for_event(self._poll_requested, self._poll_started_s + INTERVAL_S - time.monotonic())
         self._poll_requested.clear()
-        self._began_s = time.monotonic()
-        silent_s = self._began_s - self._measured_s
-        if silent_s > SAMPLE_AGE_S_MAX:
+        self._poll_started_s = time.monotonic()
+        sample_age_s = self._poll_started_s - self._last_scrape_s
+        if sample_age_s > SAMPLE_AGE_S_MAX:
             self._samples = {}
             self._rates = {}
-        measures = not self._rates or silent_s > SCRAPE_INTERVAL_S_MIN
-        nodes, found, samples = await asyncio.get_running_loop().run_in_executor(None, self._query_cluster, measures)
-        if measures:
-            found_rates = {
+        should_scrape = not self._rates or sample_age_s > SCRAPE_INTERVAL_S_MIN
+        loop = asyncio.get_running_loop()
+        nodes, report, samples = await loop.run_in_executor(None, self._query_cluster, should_scrape)
+        if should_scrape:
+            rates = {
                 name: compute_rates(self._samples[name], new) for name, new in samples.items() if name in self._samples
             }
-            self._rates = {name: node_rates for name, node_rates in found_rates.items() if node_rates is not None}
+            self._rates = {name: node_rates for name, node_rates in rates.items() if node_rates is not None}
             self._samples = samples
-            self._measured_s = self._began_s
-        picture = build_snapshot(nodes, found, self._samples, self._rates, time.time())
-        picture = msgspec.structs.replace(picture, applications=self._applications)
-        self.moments.append(picture.moment)
-        remembered = picture.history_entry
-        if not self._changes or remembered.state_fields != self._changes[-1].state_fields:
-            self._changes.append(remembered)
-        return picture
+            self._last_scrape_s = self._poll_started_s
+        snapshot = build_snapshot(nodes, report, self._samples, self._rates, time.time())
+        snapshot = msgspec.structs.replace(snapshot, applications=self._applications)
+        self.moments.append(snapshot.moment)
+        entry = snapshot.history_entry
+        if not self._changes or entry.state_fields != self._changes[-1].state_fields:
+            self._changes.append(entry)
+        return snapshot
 
-    def _query_cluster(self, measures: bool) -> tuple[list[Node], StatusReport, dict[str, MetricsSample]]:
+    def _query_cluster(self, should_scrape: bool) -> tuple[list[Node], StatusReport, dict[str, MetricsSample]]:
         nodes = self._cluster.nodes()
         with ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX) as pool:
-            asked = pool.submit(self._cluster.status_report, nodes)
-            asked_nodes = nodes if measures else []
-            found = zip([node.name for node in asked_nodes], pool.map(_scrape_node, asked_nodes), strict=True)
-            samples = {name: sample for name, sample in found if sample is not None}
-            report = asked.result()
-        if measures:
+            pending_report = pool.submit(self._cluster.status_report, nodes)
+            samples = {}
+            if should_scrape:
+                for node, sample in zip(nodes, pool.map(_scrape_node, nodes), strict=True):
+                    if sample is not None:
+                        samples[node.name] = sample
+            report = pending_report.result()
+        if should_scrape:
             self._applications = registered_applications(nodes, report.registry.source)
         return nodes, report, samples
 

@@ -49,9 +49,10 @@ async def _serve_then_idle(directory: ClusterDirectory, listening: socket.socket
         # A key or a certificate is unusable. The next connection reads them again.
         _log.error("the console cannot serve requests", extra={"reason": str(errors.exceptions[0])})
         listening.setblocking(False)
-        with suppress(OSError):
+        with suppress(OSError):  # `accept` raises when no connection is pending.
             while True:
-                listening.accept()[0].close()
+                connection, _ = listening.accept()
+                connection.close()
     if not stop.is_set:
         exec_idle_listener(directory, listening)
 
@@ -59,21 +60,22 @@ async def _serve_then_idle(directory: ClusterDirectory, listening: socket.socket
 async def _serve_until_unused(directory: ClusterDirectory, listening: socket.socket, stop: StopSignal) -> None:
     files = _tls_files(directory.require_state())
     key = read_console_key(directory)
-    if not (edit_key := read_optional_key(directory.console_edit_key)):
+    edit_key = read_optional_key(directory.console_edit_key)
+    if not edit_key:
         _log.warning("the edit key is missing, empty or unreadable", extra={"file": str(directory.console_edit_key)})
     login = LoginFile(str(directory.console_login), key.encode())
     access = AccessControl(key, is_open=files is None, login=login, edit_key=edit_key)
     async with TaskScope("console") as scope:
-        following = None
+        users_task = None
         state = directory.require_state()
         if state.users_keys_file:
             from orrery.console.users import ConsoleUsers  # Imported lazily: most clusters have no users.
 
             access.users = ConsoleUsers.for_local_cluster(directory, state)
-            following = scope.spawn(access.users.run(), name="users")
+            users_task = scope.spawn(access.users.run(), name="users")
         await serve(LocalCluster(directory), access, files, listening, stop, unused_s_max=UNUSED_S_MAX)
-        if following is not None:
-            following.cancel()
+        if users_task is not None:
+            users_task.cancel()
 
 
 async def serve(
@@ -87,8 +89,8 @@ async def serve(
     client_files: TlsFiles | None = None,
 ) -> None:
     """Serves browsers until stopped, or until there has been no connection for `unused_s_max`."""
-    # Without this ALPN setting, services would negotiate HTTP/2.
     client_files = client_files or files
+    # Without this ALPN setting, services would negotiate HTTP/2.
     tls = client_files.client_context("http/1.1") if client_files else None
     state = cluster.directory.load()
     token = read_root_token(state.users_keys_file) if state is not None else token_from_environment()
@@ -101,7 +103,7 @@ async def serve(
         sock=listening.dup(),
         ssl=None if files is None else files.server_context(certificates_required=False),
     )
-    remembering = asyncio.create_task(console.observer.record_history())
+    history_task = asyncio.create_task(console.observer.record_history())
     try:
         unused_s = 0.0
         while not stop.is_set and unused_s < unused_s_max:
@@ -109,9 +111,10 @@ async def serve(
                 async with asyncio.timeout(POLL_INTERVAL_S):
                     await stop.wait()
             # The idle listener would not keep the logouts.
-            unused_s = 0.0 if len(connections) or access.has_unexpired_logouts else unused_s + POLL_INTERVAL_S
+            is_in_use = len(connections) > 0 or access.has_unexpired_logouts
+            unused_s = 0.0 if is_in_use else unused_s + POLL_INTERVAL_S
     finally:
-        remembering.cancel()
+        history_task.cancel()
         server.close()
         await connections.close(0.0)
         http.close()

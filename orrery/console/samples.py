@@ -86,7 +86,8 @@ def parse_metrics(text: str, at_s: float) -> MetricsSample:
             continue
         elif name == _REQUESTS:
             sample.requests += value
-            sample.errors += value if labels.get("outcome") == FAILED else 0.0
+            if labels.get("outcome") == FAILED:
+                sample.errors += value
         elif name == _LATENCY:
             bound_s = float(labels.get("le", "inf"))
             sample.took[bound_s] = sample.took.get(bound_s, 0.0) + value
@@ -131,14 +132,14 @@ def aggregate_by_service(measured: Iterable[tuple[str, ProcessRates]]) -> dict[s
     """Returns the per-second `requests` and `errors` and the tail latency `latency_s`, each keyed by service."""
     errors: dict[str, float] = {}
     requests: dict[str, float] = {}
-    took: dict[str, dict[float, float]] = {}
+    histograms: dict[str, dict[float, float]] = {}
     for service, rates in measured:
         requests[service] = requests.get(service, 0.0) + rates.requests
         errors[service] = errors.get(service, 0.0) + rates.errors
-        counts = took.setdefault(service, {})
+        counts = histograms.setdefault(service, {})
         for bound_s, count in rates.took.items():
             counts[bound_s] = counts.get(bound_s, 0.0) + count
-    latencies = {service: quantile(counts, TAIL_QUANTILE) for service, counts in took.items()}
+    latencies = {service: quantile(counts, TAIL_QUANTILE) for service, counts in histograms.items()}
     latency_s = {service: within_s for service, within_s in latencies.items() if within_s is not None}
     return {"requests": requests, "errors": errors, "latency_s": latency_s}
 
@@ -152,8 +153,13 @@ def quantile(took: dict[float, float], share: float) -> float | None:
     counts = [took[bound] for bound in bounds]
     if not counts or counts[-1] <= 0:
         return None
-    at = bisect_left(counts, counts[-1] * share)
-    if bounds[at] == float("inf"):
-        return bounds[at - 1] if at else None
-    low_s, below = (bounds[at - 1], counts[at - 1]) if at else (0.0, 0.0)
-    return low_s + (bounds[at] - low_s) * (counts[-1] * share - below) / (counts[at] - below)
+    rank = counts[-1] * share
+    bucket = bisect_left(counts, rank)
+    is_first_bucket = bucket == 0
+    lower_s = 0.0 if is_first_bucket else bounds[bucket - 1]
+    upper_s = bounds[bucket]
+    if upper_s == float("inf"):
+        return None if is_first_bucket else lower_s
+    count_below = 0.0 if is_first_bucket else counts[bucket - 1]
+    count_in_bucket = counts[bucket] - count_below
+    return lower_s + (upper_s - lower_s) * (rank - count_below) / count_in_bucket

@@ -82,7 +82,8 @@ class Console(RestDispatcher):
         if (users := self._access.users) is not None:
             routes |= {"POST /api/login": users.log_in, "POST /api/logout": users.log_out}
         for route, handler in routes.items():
-            self.add(route, route.partition(" ")[2], handler)
+            _, _, path = route.partition(" ")
+            self.add(route, path, handler)
 
     async def __call__(self, http: Request) -> Response:
         response = await super().__call__(http)
@@ -106,6 +107,7 @@ class Console(RestDispatcher):
         body = response.body
         if isinstance(body, bytes):
             return response
+        # A streamed response can outlive its authorization, so access is checked again for each chunk.
         has_session = not self._access.has_valid_key(http) and self._access.find_session(http) is not None
         is_allowed = partial(self._is_still_allowed, http, has_session=has_session)
         return msgspec.structs.replace(response, body=_stream_while(is_allowed, body))
@@ -118,7 +120,9 @@ class Console(RestDispatcher):
         raise HttpError(404, "not found")
 
     def render_error(self, request: HttpRequest, error: Exception) -> Response | None:
-        return super().render_error(request, HttpError(503, str(error)) if isinstance(error, OperatorError) else error)
+        if isinstance(error, OperatorError):
+            error = HttpError(503, str(error))
+        return super().render_error(request, error)
 
     def _for_readers(self, handler: Handler) -> Handler:
         def check_and_handle(request: Request) -> Awaitable[Response]:
@@ -153,7 +157,8 @@ class Console(RestDispatcher):
             if file.suffix == ".html":
                 content = content.replace(b"<body>", self._body_tag(request).encode())
             return Response(200, content, content_type=f"{_TYPES[file.suffix]}; charset=utf-8")
-        if request.path in {f"{_SERVICE_FILES}{service}/style.css" for service in pages_by_service()}:
+        optional_stylesheets = {f"{_SERVICE_FILES}{service}/style.css" for service in pages_by_service()}
+        if request.path in optional_stylesheets:
             return Response(200, content_type="text/css")
         if request.path == "/readyz":
             return Response(200, b"ready\n")
@@ -204,7 +209,8 @@ class Console(RestDispatcher):
         return _json_response({"can_change_data": self._access.is_editor(request)})
 
     async def _list_services(self, _: Request) -> Response:
-        return _json_response(list(dict.fromkeys(node.service.name for node in self._cluster.known_nodes())))
+        services = dict.fromkeys(node.service.name for node in self._cluster.known_nodes())
+        return _json_response(list(services))
 
     async def _list_pages(self, _: Request) -> Response:
         return _json_response({service: dict(pages.titles) for service, pages in pages_by_service().items()})
@@ -230,7 +236,8 @@ class Console(RestDispatcher):
             if (principal := self._access.find_user(request)) is not None:
                 roles = " ".join(permission for permission in PERMISSIONS if users.allows(principal, permission))
                 attributes |= {"data-user": principal.name, "data-roles": roles}
-        return "<body" + "".join(f' {name}="{html.escape(value)}"' for name, value in attributes.items()) + ">"
+        formatted = "".join(f' {name}="{html.escape(value)}"' for name, value in attributes.items())
+        return f"<body{formatted}>"
 
     async def _forward_page_request(self, request: Request) -> Response:
         service, _, path = request.path.removeprefix(_SERVICE_APIS).partition("/")
@@ -260,17 +267,19 @@ class Console(RestDispatcher):
         if not number:
             fields = ("title", "heads", "none", "has_details", "filter_label")
             return _json_response([{name: getattr(view, name) for name in fields} for view in views])
-        if number not in map(str, range(len(views))):
+        valid_numbers = [str(index) for index in range(len(views))]
+        if number not in valid_numbers:
             raise HttpError(404, f"{service} has no list {number}")
         view = views[int(number)]
-        if requires_key := view.requires_key(api):
+        requires_key = view.requires_key(api)
+        if requires_key:
             self._access.require_operator_key(request)
         self._access.require_grant(request, "read", service)
         if requires_key or view.reads_admin_port:
             self._access.require_grant(request, "admin", service)
         try:
-            asked = msgspec.convert(dict(parse_qsl(request.query)), ViewQuery)
-            return _json_response(await view.read(api, asked))
+            query = msgspec.convert(dict(parse_qsl(request.query)), ViewQuery)
+            return _json_response(await view.read(api, query))
         except ValueError as error:
             raise HttpError(400, str(error)) from error
 

@@ -109,6 +109,7 @@ class HistoryEntry(msgspec.Struct, frozen=True):
     """The state of each process, or an empty list if the cluster's state has not changed since the last entry."""
     cuts: list[tuple[str, str]] = []
     lacks: dict[str, str] = {}
+    """The value of `ClusterSnapshot.lacks`."""
 
     @property
     def state_fields(self) -> dict[str, object]:
@@ -124,7 +125,7 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
     cuts: list[tuple[str, str]]
     """The partitioned links, as pairs: traffic from the first process does not reach the second."""
     lacks: dict[str, Literal["", "leader", "majority"]]
-    """What each replicated service lacks to accept writes: "leader", "majority", or "" if nothing."""
+    """The requirement for writes that each replicated service lacks: "leader", "majority", or "" for none."""
     registry: str
     """The reason why the registry reports no health status, or an empty string."""
     applications: Sequence[ApplicationStatus] = ()
@@ -152,50 +153,31 @@ def build_snapshot(
     at_s: float,
 ) -> ClusterSnapshot:
     """Builds the console's cluster snapshot. `samples` and `measured` (rates) are by node and may omit some."""
-    owners: dict[str, str] = {node.address(port): node.name for node in nodes for port in node.ports}
+    node_by_address: dict[str, str] = {node.address(port): node.name for node in nodes for port in node.ports}
     processes = []
-    known: list[tuple[str, ProcessRates]] = []
+    service_rates: list[tuple[str, ProcessRates]] = []
     traffic: dict[tuple[str, str], float] = defaultdict(float)
     for row in report.rows:
         # Ignore stale metrics of a process that has exited.
-        sample, rates = (samples.get(row.node), measured.get(row.node)) if row.pid is not None else (None, None)
-        groups = sample.groups if sample is not None else {}
-        processes.append(
-            ProcessStatus(
-                node=row.node,
-                service=row.service,
-                state="paused" if row.faults.paused else row.state,
-                role=row.role,
-                health=row.health,
-                problem=row.problem,
-                notices=row.notices,
-                pid=row.pid,
-                uptime_s=row.uptime_s,
-                endpoints={name: str(address) for name, address in row.endpoints.items()},
-                led=groups.get("leader", 0),
-                groups=sum(groups.values()),
-                requests=rates.requests if rates is not None else None,
-                cpu=rates.cpu if rates is not None else None,
-                memory_bytes=sample.memory_bytes if sample is not None else 0.0,
-                disk=sample.disk if sample is not None else {},
-            )
-        )
+        is_alive = row.pid is not None
+        sample = samples.get(row.node) if is_alive else None
+        rates = measured.get(row.node) if is_alive else None
+        processes.append(_process_status(row, sample, rates))
         if rates is None:
             continue
-        known.append((row.service, rates))
-        for peer, sent in rates.sent.items():
-            if peer in owners and owners[peer] != row.node:
-                traffic[row.node, owners[peer]] += sent
-                traffic[owners[peer], row.node] += rates.received.get(peer, 0.0)
+        service_rates.append((row.service, rates))
+        for address, sent in rates.sent.items():
+            peer = node_by_address.get(address)
+            if peer is not None and peer != row.node:
+                traffic[row.node, peer] += sent
+                traffic[peer, row.node] += rates.received.get(address, 0.0)
     placements = {row.service: row.placement for row in report.rows if row.placement is not None}
     degraded = {row.service: _replica_status(row, report.rows) for row in report.rows if row.missing_replicas}
-    degraded |= {
-        service: _shard_replica_status(service, placement)
-        for service, placement in placements.items()
-        if placement.missing
-    }
+    for service, placement in placements.items():
+        if placement.missing:
+            degraded[service] = _shard_replica_status(service, placement)
     return ClusterSnapshot(
-        moment=PlotPoint(at_s, **aggregate_by_service(known)),
+        moment=PlotPoint(at_s, **aggregate_by_service(service_rates)),
         processes=processes,
         links=[LinkTraffic(source, target, size) for (source, target), size in traffic.items() if size],
         cuts=[(row.node, target) for row in report.rows for target in row.faults.cut_to],
@@ -204,6 +186,28 @@ def build_snapshot(
         degraded=degraded,
         has_fault_rules=bool(report.nodes_with_fault_rules),
         placement={service: _placement_table(service, placement) for service, placement in placements.items()},
+    )
+
+
+def _process_status(row: StatusRow, sample: MetricsSample | None, rates: ProcessRates | None) -> ProcessStatus:
+    groups = sample.groups if sample is not None else {}
+    return ProcessStatus(
+        node=row.node,
+        service=row.service,
+        state="paused" if row.faults.paused else row.state,
+        role=row.role,
+        health=row.health,
+        problem=row.problem,
+        notices=row.notices,
+        pid=row.pid,
+        uptime_s=row.uptime_s,
+        endpoints={name: str(address) for name, address in row.endpoints.items()},
+        led=groups.get("leader", 0),
+        groups=sum(groups.values()),
+        requests=rates.requests if rates is not None else None,
+        cpu=rates.cpu if rates is not None else None,
+        memory_bytes=sample.memory_bytes if sample is not None else 0.0,
+        disk=sample.disk if sample is not None else {},
     )
 
 

@@ -135,8 +135,10 @@ class ConsoleUsers:
         policy = self._access.granted_policy(principal, service)
         if policy is None or not policy.allows(action, None, kind):
             return False
+        if action != "read":
+            return True
         # `read` implies the broker's `describe`, which can be denied separately.
-        return action != "read" or not policy.denies("describe", (b"", b""), kind)
+        return not policy.denies("describe", (b"", b""), kind)
 
     def require(
         self, request: Request, principal: Principal, action: str, service: str = SERVICE, kind: str = ""
@@ -151,17 +153,19 @@ class ConsoleUsers:
         basic = parse_basic(request.headers.get("authorization", ""))
         if basic is None:
             raise HttpError(400, "send the user name and password as Basic credentials")
-        if self._find_session(basic[1].decode("latin-1")) is not None:
+        user_name, password = basic
+        if self._find_session(password.decode("latin-1")) is not None:
             # Otherwise a copy of the cookie could obtain its edit token, or a session that outlasts the logout.
             raise HttpError(401, "a session cookie cannot be used as a password")
         try:
-            principal = await self._logins.login(*basic, request.peer)
+            principal = await self._logins.login(user_name, password, request.peer)
         except LoginThrottled as error:
             raise HttpError(429, str(error)) from None
         except LoginFailed as error:
             raise HttpError(401, str(error)) from None
         token = self._issue_session_token(principal)
-        return self._cookie_response(token, SESSION_S, {"edit_token": _edit_token(self._access.keys[0], token)})
+        edit_token = _edit_token(self._access.keys[0], token)
+        return self._cookie_response(token, SESSION_S, {"edit_token": edit_token})
 
     def _issue_session_token(self, principal: Principal) -> str:
         """Returns a token that has not ended, and if possible one that no other login has. Raises HttpError.
@@ -173,7 +177,7 @@ class ConsoleUsers:
             lifetime_s = min(lifetime_s, principal.expires_s - int(self._access.clock.wall_s()))
         lifetimes_s = [max(1, lifetime_s - offset_s) for offset_s in range(SAME_SECOND_LOGINS_MAX)]
         candidates = [self._access.sign_token(principal, candidate_s) for candidate_s in lifetimes_s]
-        candidates.sort(key=lambda token: token in self._issued)
+        candidates.sort(key=lambda token: token in self._issued)  # Unused tokens come first.
         for token in candidates:
             if not self._has_ended(token):
                 self._issued.append(token)

@@ -50,7 +50,7 @@ async def test_nodes_are_discovered_and_kept_during_registry_outage(tmp_path: Pa
     assert (broker.ports["peer"], broker.ports["admin"]) == (9093, base + 7)
     assert cache.address("peer") == "127.0.0.2:7"
     assert "relay" not in cache.endpoints
-    cluster._found_s = -1000.0
+    cluster._last_discovery_s = -1000.0
     assert cluster.nodes() == [kv, broker, cache]
     report = cluster.status_report([kv, broker])
     assert [(row.state, row.pid, row.majority) for row in report.rows] == [("away", None, False)] * 2

@@ -21,8 +21,8 @@ class RecordingObserver(ClusterObserver):
         super().__init__(LocalCluster(ClusterDirectory("nowhere")))
         self.asked_s: list[float] = []
 
-    def _query_cluster(self, measures: bool) -> tuple[list[Node], StatusReport, dict[str, MetricsSample]]:
-        self.asked_s.append(self._began_s)
+    def _query_cluster(self, should_scrape: bool) -> tuple[list[Node], StatusReport, dict[str, MetricsSample]]:
+        self.asked_s.append(self._poll_started_s)
         return [], StatusReport([], RegistryHealth()), {}
 
 
