@@ -64,24 +64,29 @@ def parse_settings(texts: Sequence[str]) -> Settings:
         service, dot, key = name.strip().partition(".")
         if not equals or not dot or not key:
             raise OperatorError(f"--set {text}: expected SERVICE.KEY=VALUE, as in --set kv.engine=lsm", code=2)
-        path = key if "." in key and service not in (AWS, DEV) else f"{service}.{key}"
+        is_shared = service in (AWS, DEV)
+        names_section = "." in key and not is_shared
+        path = key if names_section else f"{service}.{key}"
         try:
-            config = _SharedSections if service in (AWS, DEV) else config_class(find_spec(service))
-            found = parse(config, path, value.strip(), "--set")
+            config = _SharedSections if is_shared else config_class(find_spec(service))
+            parsed = parse(config, path, value.strip(), "--set")
             if path in _DERIVED:
                 raise ValueError(_DERIVED[path])
             if path in ROOT_KEY_SETTINGS:
-                if (path := ROOT_KEY_SETTINGS[path]) == ACCESS_KEY:
+                # A root key is stored as a shared setting, whichever service it was given for.
+                path = ROOT_KEY_SETTINGS[path]
+                if path == ACCESS_KEY:
                     settings.setdefault(AWS, {})[ACCESS_KEY_SERVICE] = service
                 service = AWS
-                validate_root_key(path, str(found))
+                validate_root_key(path, str(parsed))
         except ValueError as error:
             reason = error.reason if isinstance(error, ConfigError) else error
             shown = name if path.endswith(SECRET_SUFFIXES) else text
             raise OperatorError(f"--set {shown}: {reason}", code=2) from error
-        if found and path.endswith(_PATH_SUFFIXES):
-            found = str(Path(os.path.expanduser(str(found))).absolute())  # noqa: PTH111 - it never raises
-        settings.setdefault(service, {})[path] = cast("Value", found)
+        if parsed and path.endswith(_PATH_SUFFIXES):
+            expanded = os.path.expanduser(str(parsed))  # noqa: PTH111 - it never raises
+            parsed = str(Path(expanded).absolute())
+        settings.setdefault(service, {})[path] = cast("Value", parsed)
     return settings
 
 
@@ -107,8 +112,11 @@ def validate_node_config(spec: ServiceSpec, toml: str) -> None:
 def reject_immutable_changes(spec: ServiceSpec, current: Mapping[str, Value], wanted: Mapping[str, Value]) -> None:
     """Raises OperatorError if `wanted` changes a setting that a service depends on to find its data."""
     for path in wanted.keys() & spec.fixed_settings:
-        default = next(each.default for each in all_settings(config_class(spec)) if each.key == path)
-        if wanted[path] != current.get(path, list(default) if isinstance(default, tuple) else default):
+        described = all_settings(config_class(spec))
+        default = next(setting.default for setting in described if setting.key == path)
+        if isinstance(default, tuple):
+            default = list(default)
+        if wanted[path] != current.get(path, default):
             raise OperatorError(
                 f"--set: {path} determines where {spec.name} stores its data and cannot be changed; "
                 "set it when you create a cluster",

@@ -19,9 +19,9 @@ DEV = "dev"
 ACCESS_KEY = "aws.root_access_key"
 SECRET_KEY = "aws.root_secret_key"  # noqa: S105
 ACCESS_KEY_SERVICE = "service"
-"""Accompanies ACCESS_KEY in parsed settings: the service, or `aws`, for which `--set` has named it."""
+"""The key under which parsed settings record the service, or `aws`, for which `--set` specified ACCESS_KEY."""
 REVOKED_KEYS = "objects.revoked_access_keys"
-"""It is stored with ACCESS_KEY, because a failed start restores the previous settings of the object store."""
+"""Stored under `aws` with ACCESS_KEY, because a failed start restores the previous settings of the object store."""
 ROOT_KEY_SETTINGS = dict.fromkeys(ROOT_ACCESS_KEY_SETTINGS, ACCESS_KEY) | {
     SECRET_KEY: SECRET_KEY,
     AWS_ROOT_SECRET: SECRET_KEY,
@@ -63,18 +63,20 @@ def merge_shared_settings(
     """Adds the shared settings in `changes` to the state, and stores a root secret key. Raises OperatorError."""
     if DEV in changes:
         state.settings[DEV] = {**state.settings.get(DEV, {}), **changes[DEV]}
-    keys = changes.get(AWS, {})
+    aws_changes = changes.get(AWS, {})
     secret_file = directory.secrets / AWS_ROOT_SECRET
     current_secret = ""
-    if keys and secret_file.exists():
+    if aws_changes and secret_file.exists():
         current_secret = secret_file.read_text(encoding="utf-8").strip()
-    new_id = str(keys.get(ACCESS_KEY, ""))
-    new_secret = str(keys.get(SECRET_KEY, current_secret))
-    service = str(keys.get(ACCESS_KEY_SERVICE, AWS))
+    new_id = str(aws_changes.get(ACCESS_KEY, ""))
+    new_secret = str(aws_changes.get(SECRET_KEY, current_secret))
+    service = str(aws_changes.get(ACCESS_KEY_SERVICE, AWS))
     if service != AWS and new_id == root_access_key(state, service):
         new_id = ""  # A script that repeats its setting of release 0.4 must not change the other services.
-    changes_id = bool(new_id and root_access_keys(state) - {new_id})
-    if is_running and current_secret and (changes_id or new_secret != current_secret):
+    other_ids = root_access_keys(state) - {new_id} if new_id else set()
+    changes_id = bool(other_ids)
+    changes_secret = new_secret != current_secret
+    if is_running and current_secret and (changes_id or changes_secret):
         # During a rolling restart, the nodes would disagree about the keys.
         raise OperatorError("--set: the root keys cannot change while the cluster runs; run `orrery down` first")
     if changes_id and any(directory.root.glob("data/objects-*/*")):  # The object store has stored the previous keys.
@@ -82,9 +84,9 @@ def merge_shared_settings(
     if new_id:
         _remove_settings(state, ROOT_ACCESS_KEY_SETTINGS)
         state.settings.setdefault(AWS, {})[ACCESS_KEY] = new_id
-    if SECRET_KEY in keys:  # Release 0.4 stored it as a setting, with which the service does not start.
+    if SECRET_KEY in aws_changes:  # Release 0.4 stored it as a setting, which prevents the service from starting.
         _remove_settings(state, (SECRET_KEY, AWS_ROOT_SECRET))
-    if new_secret != current_secret:
+    if changes_secret:
         directory.secrets.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_atomically(secret_file, f"{new_secret}\n")
 
