@@ -37,8 +37,8 @@ def reset(directory: ClusterDirectory, yes: bool) -> int:
         print(f"There is no cluster in {directory.root}; nothing to wipe.")
         return 0
     running = supervisor.running_nodes(state)
-    fact = f" It is running ({', '.join(running)}) and will be stopped." if running else ""
-    if not confirm(f"This wipes all data of the cluster in {directory.root}.{fact}", yes=yes):
+    running_notice = f" It is running ({', '.join(running)}) and will be stopped." if running else ""
+    if not confirm(f"This wipes all data of the cluster in {directory.root}.{running_notice}", yes=yes):
         return 1
     with directory.locked_state() as state:
         _stop_all(supervisor, state)
@@ -46,7 +46,8 @@ def reset(directory: ClusterDirectory, yes: bool) -> int:
     print(f"Wiped {directory.root}.")
     if kept:
         names = ", ".join(str(path.relative_to(directory.root)) for path in kept[:KEPT_NAMES_MAX])
-        print(f"Kept files that Orrery did not create: {names}{', ...' if len(kept) > KEPT_NAMES_MAX else ''}")
+        ellipsis = ", ..." if len(kept) > KEPT_NAMES_MAX else ""
+        print(f"Kept files that Orrery did not create: {names}{ellipsis}")
     return 0
 
 
@@ -66,10 +67,10 @@ def stop(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
     """Stops nodes concurrently. It is not an error if one is already stopped."""
     supervisor = Supervisor(directory)
     with directory.locked_state() as state:
-        errors, known = _resolve_nodes(supervisor, state, select_all(state, nodes))
+        errors, resolved = _resolve_nodes(supervisor, state, select_all(state, nodes))
         running = supervisor.running_nodes(state)
-        forced = supervisor.stop(state, known)
-    for node in known:
+        forced = supervisor.stop(state, resolved)
+    for node in resolved:
         print(f"{_describe_process(state, node)} stopped." if node in running else f"{node} is not running.")
     for node in forced:
         print_error(f"{node} did not stop in time and was killed")
@@ -81,11 +82,13 @@ def start(directory: ClusterDirectory, nodes: Sequence[str], wait: float) -> int
     supervisor = Supervisor(directory)
     started = []
     with directory.locked_state() as state:
-        if not (nodes := select_all(state, nodes, lambda node: not node.is_active)):
+        nodes = select_all(state, nodes, lambda node: not node.is_active)
+        if not nodes:
             print("All of its nodes are already running.")
-        errors, known = _resolve_nodes(supervisor, state, nodes)
-        report = Progress([other for node in known for other in state.colocated_nodes(node)]).update
-        for node in known:
+        errors, resolved = _resolve_nodes(supervisor, state, nodes)
+        with_colocated = [other for node in resolved for other in state.colocated_nodes(node)]
+        report = Progress(with_colocated).update
+        for node in resolved:
             with errors:
                 supervisor.start(node, report)
                 started.append(node)
@@ -96,8 +99,9 @@ def start(directory: ClusterDirectory, nodes: Sequence[str], wait: float) -> int
     deadline_s = time.monotonic() + wait
     for node in started:
         with errors:
-            left_s = max(0.0, deadline_s - time.monotonic())
-            if not supervisor.wait_ready(state, state.colocated_nodes(node), report, within_s=left_s, give_up=False):
+            remaining_s = max(0.0, deadline_s - time.monotonic())
+            colocated = state.colocated_nodes(node)
+            if not supervisor.wait_ready(state, colocated, report, within_s=remaining_s, give_up=False):
                 raise OperatorError(
                     f"{_describe_process(state, node)} is running, but is not ready after {wait:g} s; "
                     f"see `orrery status` and `orrery logs {node}`"
@@ -112,7 +116,9 @@ def restart(directory: ClusterDirectory, nodes: Sequence[str], wait: float, roll
     nodes = select_all(state, nodes)
     for node in nodes:
         resolve_node(state, node)
-    rolling_restart(supervisor, nodes or supervisor.running_nodes(state), Progress(list(state.nodes)).update, wait)
+    targets = nodes or supervisor.running_nodes(state)
+    progress = Progress(list(state.nodes))
+    rolling_restart(supervisor, targets, progress.update, wait)
     if not nodes:
         with directory.locked_state() as state:
             supervisor.stop_console(state)
@@ -125,8 +131,8 @@ def kill(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
     supervisor = Supervisor(directory)
     nodes = select_leaders(directory.require_state(), nodes)
     with directory.locked_state() as state:
-        errors, known = _resolve_nodes(supervisor, state, nodes)
-        for node in known:
+        errors, resolved = _resolve_nodes(supervisor, state, nodes)
+        for node in resolved:
             with errors:
                 supervisor.kill(node)
                 print(f"{_describe_process(state, node)} killed; `orrery start {node}` starts it again.")
@@ -146,7 +152,8 @@ def pause(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
 def resume(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
     """Resumes paused nodes."""
     errors = _NodeErrorReporter()
-    if not (nodes := select_all(directory.require_state(), nodes, is_paused)):
+    nodes = select_all(directory.require_state(), nodes, is_paused)
+    if not nodes:
         print("None of its nodes is paused.")
     for node in dict.fromkeys(nodes):
         with errors:
@@ -158,10 +165,14 @@ def resume(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
 def partition(directory: ClusterDirectory, sides: Sequence[str], one_way: bool) -> int:
     """Partitions the cluster into `sides`, each a comma-separated list of node names. Returns the exit code."""
     state = directory.require_state()
-    parted = [select_leaders(state, [name for name in side.split(",") if name]) for side in sides]
-    sides = [",".join(side) for side in parted]
-    faults.partition(directory, parted, one_way=one_way)
-    print(f"{' | '.join(sides) if sides[1:] else f'{sides[0]} | all others'}; `orrery heal` restores the links.")
+    groups = []
+    for side in sides:
+        names = [name for name in side.split(",") if name]
+        groups.append(select_leaders(state, names))
+    faults.partition(directory, groups, one_way=one_way)
+    labels = [",".join(group) for group in groups]
+    description = " | ".join(labels) if len(labels) > 1 else f"{labels[0]} | all others"
+    print(f"{description}; `orrery heal` restores the links.")
     return 0
 
 
@@ -169,7 +180,8 @@ def heal(directory: ClusterDirectory, all_faults: bool = False) -> int:
     """Heals all network partitions and removes fault rules. With `all_faults`, also resumes and starts nodes, and waits
     until all are ready.
     """
-    print("All links are restored." if faults.heal_partitions(directory) else "No link was cut.", flush=True)
+    had_cuts = faults.heal_partitions(directory)
+    print("All links are restored." if had_cuts else "No link was cut.", flush=True)
     _clear_fault_rules(directory, resumes_nodes=all_faults)
     if all_faults:
         supervisor = Supervisor(directory)
@@ -181,8 +193,10 @@ def heal(directory: ClusterDirectory, all_faults: bool = False) -> int:
             if names:
                 print(f"{verb} {', '.join(names)}.")
         print("All nodes are ready.")
-    elif down := [name for name, node in directory.require_state().nodes.items() if not node.is_active]:
-        print(f"Paused or down: {', '.join(down)}; `orrery heal --all` also resumes and starts nodes.")
+    else:
+        inactive = [name for name, node in directory.require_state().nodes.items() if not node.is_active]
+        if inactive:
+            print(f"Paused or down: {', '.join(inactive)}; `orrery heal --all` also resumes and starts nodes.")
     return 0
 
 
@@ -222,13 +236,13 @@ def _resolve_nodes(
 ) -> tuple[_NodeErrorReporter, list[str]]:
     """Returns an error reporter and `nodes` reduced to one per process. Prints an error for each unknown name."""
     errors = _NodeErrorReporter()
-    known = []
+    resolved = []
     for node in dict.fromkeys(nodes):
         with errors:
             resolve_node(state, node)
-            if not any(other in known for other in state.colocated_nodes(node)):
-                known.append(node)
-    return errors, known
+            if not any(other in resolved for other in state.colocated_nodes(node)):
+                resolved.append(node)
+    return errors, resolved
 
 
 def _describe_process(state: ClusterState, node: str) -> str:

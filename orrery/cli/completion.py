@@ -49,19 +49,24 @@ def completion_candidates(parser: argparse.ArgumentParser, argv: Sequence[str]) 
         if isinstance(parser, LazyCommandParser):
             parser.load()
     options = {name: action for action in parser._actions for name in action.option_strings}
-    if before and before[-1] in options and options[before[-1]].nargs != 0:
-        expected = [options[before[-1]]]
+    previous_option = options.get(before[-1]) if before else None
+    if previous_option is not None and previous_option.nargs != 0:  # The current word is the option's value.
+        expected = [previous_option]
     elif current.startswith("-"):
         return [name for name in options if name.startswith(current)]
     else:
         expected = [action for action in parser._actions if not action.option_strings]
-    head = current[: current.rfind(",") + 1]
-    found = (head + value for action in expected for value in _argument_values(action, before))
-    return [value for value in dict.fromkeys(found) if value.startswith(current)]
+    # Only the last item of a comma-separated list is completed.
+    earlier_items = current[: current.rfind(",") + 1]
+    candidates = (earlier_items + value for action in expected for value in _argument_values(action, before))
+    return [value for value in dict.fromkeys(candidates) if value.startswith(current)]
 
 
 def _subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
-    return next((action.choices for action in parser._actions if isinstance(action.choices, dict) and action.nargs), {})
+    for action in parser._actions:
+        if isinstance(action.choices, dict) and action.nargs:
+            return action.choices
+    return {}
 
 
 def _argument_values(action: argparse.Action, argv: Sequence[str]) -> list[str]:
@@ -69,6 +74,7 @@ def _argument_values(action: argparse.Action, argv: Sequence[str]) -> list[str]:
         return [str(choice) for choice in action.choices]
     if action.dest == "services":
         return [*SERVICES, *ALIASES, "all"]
+    # A metavar such as `SERVICE|NODE,...` lists the kinds of values and the keywords that the argument accepts.
     kinds = str(action.metavar).removesuffix(",...").split("|")
     values: list[str] = []
     if "SERVICE" in kinds:
@@ -82,8 +88,11 @@ def _argument_values(action: argparse.Action, argv: Sequence[str]) -> list[str]:
 
 
 def _directory(argv: Sequence[str]) -> ClusterDirectory:
-    given = argv[argv.index("--data-dir") + 1 :] if "--data-dir" in argv else ()
-    return ClusterDirectory(given[0] if given else default_data_dir())
+    if "--data-dir" in argv:
+        value_index = argv.index("--data-dir") + 1
+        if value_index < len(argv):
+            return ClusterDirectory(argv[value_index])
+    return ClusterDirectory(default_data_dir())
 
 
 def _node_names(argv: Sequence[str]) -> list[str]:

@@ -74,8 +74,8 @@ def doctor(directory: ClusterDirectory, *, as_json: bool) -> int:
         width = max(len(finding.name) for finding in findings)
         for finding in findings:
             level = colourize(f"{finding.level:<8}", _COLOURS[finding.level], sys.stdout)
-            whose = f" ({', '.join(finding.nodes)})" if finding.nodes else ""
-            print(f"{level} {finding.name:<{width}}  {finding.detail}{whose}")
+            node_list = f" ({', '.join(finding.nodes)})" if finding.nodes else ""
+            print(f"{level} {finding.name:<{width}}  {finding.detail}{node_list}")
     return 1 if any(finding.level == "failure" for finding in findings) else 0
 
 
@@ -91,25 +91,25 @@ def _check_ports(directory: ClusterDirectory, state: ClusterState | None) -> Ite
     if state is None:
         names = [(name, service) for service in default_services() for name in node_names(service, "standard")]
         nodes = {name: NodeState(service) for name, service in names}
-        state = ClusterState("127.0.0.1", PORT_BASE, "standard", "", nodes)
-    ours = 0
+        state = ClusterState(host="127.0.0.1", port_base=PORT_BASE, profile="standard", cluster_token="", nodes=nodes)
+    in_use = 0
     problems = []
     free = 0
     for node in cluster_nodes(state):
-        known = state.nodes[node.name]
+        node_state = state.nodes[node.name]
         for name, port in node.service.ports.items():
-            if is_alive(known.pid, known.start):
-                ours += 1
-            elif (
-                problem := port_unavailable_reason(node.host, node.ports[name], datagrams=port.has_datagrams)
-            ) is not None:
-                problems.append(problem)
-            else:
+            if is_alive(node_state.pid, node_state.start):
+                in_use += 1
+                continue
+            problem = port_unavailable_reason(node.host, node.ports[name], datagrams=port.has_datagrams)
+            if problem is None:
                 free += 1
+            else:
+                problems.append(problem)
     if problems:
         yield Finding("ports", "failure", "; ".join(problems) + "; free it or choose others with --port-base")
     else:
-        used = f", {ours} in use by this cluster" if ours else ""
+        used = f", {in_use} in use by this cluster" if in_use else ""
         yield Finding("ports", "ok", f"{free} free from {state.port_base} on{used}")
 
 
@@ -119,7 +119,9 @@ def _check_standard_ports(directory: ClusterDirectory, state: ClusterState | Non
     conflicts = list(find_standard_port_conflicts(directory, state, cluster_nodes(state)))
     yield from (Finding("standard ports", "failure", conflict) for conflict in conflicts)
     if not conflicts:
-        ports = (f"{each.name} {each.number}" for service in state.services for each in standard_ports(state, service))
+        ports = []
+        for service in state.services:
+            ports += [f"{port.name} {port.number}" for port in standard_ports(state, service)]
         yield Finding("standard ports", "ok", ", ".join(ports) or "none")
 
 
@@ -139,13 +141,16 @@ def _check_open_files(directory: ClusterDirectory, state: ClusterState | None) -
 def _check_disks(directory: ClusterDirectory, state: ClusterState | None) -> Iterator[Finding]:
     """Checks the file system of the cluster's directory, and any others that hold nodes' data."""
     root = directory.root
-    while not root.exists():  # ends at the root
+    while not root.exists():  # Finds the nearest existing ancestor.
         root = root.parent
     if (problem := _unwritable_reason(root)) is not None:
         yield Finding("data directory", "failure", f"{root} {problem}; choose another with --data-dir")
         return
     yield Finding("data directory", "ok", f"{directory.root} is writable")
-    systems = {root.stat().st_dev: (root, list[str]())}
+    # Each file system is checked once, at the first path that is found on it.
+    root_device = root.stat().st_dev
+    path_by_device = {root_device: root}
+    nodes_by_device: dict[int, list[str]] = {}
     if state is not None:
         for node in state.nodes:
             path = directory.data_path(node)
@@ -153,45 +158,49 @@ def _check_disks(directory: ClusterDirectory, state: ClusterState | None) -> Ite
                 continue
             if (problem := _unwritable_reason(path)) is not None:
                 yield Finding("data directory", "failure", f"{path} {problem}", (node,))
-            else:
-                systems.setdefault(path.stat().st_dev, (path, []))[1].append(node)
-    for path, nodes in systems.values():
-        yield from (replace(finding, nodes=tuple(nodes)) for finding in _check_file_system(path))
+                continue
+            device = path.stat().st_dev
+            path_by_device.setdefault(device, path)
+            nodes_by_device.setdefault(device, []).append(node)
+    for device, path in path_by_device.items():
+        nodes = tuple(nodes_by_device.get(device, ()))
+        for finding in _check_file_system(path):
+            yield replace(finding, nodes=nodes)
 
 
-def _unwritable_reason(place: Path) -> str | None:
+def _unwritable_reason(path: Path) -> str | None:
     try:
-        with tempfile.TemporaryFile(dir=place):
+        with tempfile.TemporaryFile(dir=path):
             return None
     except OSError as error:
         return f"cannot be written: {error.strerror}"
 
 
-def _check_file_system(place: Path) -> Iterator[Finding]:
-    usage = shutil.disk_usage(place)
+def _check_file_system(path: Path) -> Iterator[Finding]:
+    usage = shutil.disk_usage(path)
     free = usage.free
-    kept = DiskSection().reserved_bytes(usage.total)
-    text = f"{free / (1 << 30):.1f} GiB free on {place}"
-    if free < max(kept, FREE_BYTES_GOOD):
-        text += f"; writes are refused below {kept / (1 << 30):.1f} GiB (see the [disk] settings)"
+    reserved = DiskSection().reserved_bytes(usage.total)
+    text = f"{free / (1 << 30):.1f} GiB free on {path}"
+    if free < max(reserved, FREE_BYTES_GOOD):
+        text += f"; writes are refused below {reserved / (1 << 30):.1f} GiB (see the [disk] settings)"
     yield Finding("disk space", _free_space_severity(free, FREE_BYTES_MIN, FREE_BYTES_GOOD), text)
-    inodes = os.statvfs(place)
+    inodes = os.statvfs(path)
     if inodes.f_files:  # some file systems have no fixed number
         level = _free_space_severity(inodes.f_favail, FREE_INODES_MIN, FREE_INODES_GOOD)
-        yield Finding("disk inodes", level, f"{inodes.f_favail} free inodes on {place}")
+        yield Finding("disk inodes", level, f"{inodes.f_favail} free inodes on {path}")
     try:
-        median_ms, worst_ms = measure_fsync_latency_ms(place)
+        median_ms, worst_ms = measure_fsync_latency_ms(path)
     except OSError as error:
-        yield Finding("disk sync", "failure", f"a sync on {place} fails: {error.strerror}")
+        yield Finding("disk sync", "failure", f"a sync on {path} fails: {error.strerror}")
         return
     level = "ok" if median_ms <= SYNC_MS_GOOD else "warning"
     slow = "" if level == "ok" else "; every write will wait this long, a local SSD takes about 1 ms"
-    text = f"median {median_ms:.2f} ms, worst of {SYNC_COUNT} {worst_ms:.2f} ms on {place}{slow}"
+    text = f"median {median_ms:.2f} ms, worst of {SYNC_COUNT} {worst_ms:.2f} ms on {path}{slow}"
     yield Finding("disk sync", level, text)
 
 
-def _free_space_severity(free: int, least: int, good: int) -> str:
-    if free < least:
+def _free_space_severity(free: int, minimum: int, good: int) -> str:
+    if free < minimum:
         return "failure"
     if free < good:
         return "warning"
@@ -200,33 +209,42 @@ def _free_space_severity(free: int, least: int, good: int) -> str:
 
 def measure_fsync_latency_ms(place: Path) -> tuple[float, float]:
     """Returns the median and maximum time to append 4 KiB to a file and sync it. Raises OSError."""
-    taken = []
+    latencies_ms = []
     with tempfile.TemporaryFile(dir=place) as file:
         for _ in range(SYNC_COUNT):
-            begun_s = time.perf_counter()
+            started_s = time.perf_counter()
             file.write(b"\0" * SYNC_BYTES)
             file.flush()
             sync_file(file.fileno())
-            taken.append((time.perf_counter() - begun_s) * 1000)
-    return sorted(taken)[SYNC_COUNT // 2], max(taken)
+            latencies_ms.append((time.perf_counter() - started_s) * 1000)
+    return sorted(latencies_ms)[SYNC_COUNT // 2], max(latencies_ms)
 
 
 def _check_clocks(directory: ClusterDirectory, state: ClusterState | None) -> Iterator[Finding]:
     """Compares each process's clock with the local one. Expiry of data, signatures and tokens depends on it."""
     if state is None:
         return
-    ahead_s = {}
+    skews_s = {}  # A positive skew means that the node's clock is ahead.
     for node in cluster_nodes(state):
-        known = state.nodes[node.name]
-        if known.pid is not None and is_alive(known.pid, known.start) and not is_process_suspended(known.pid):
-            with suppress(Unreachable, KeyError, ValueError, TypeError):
-                answer = admin_request(node.host, node.ports["admin"], "/healthz", tls=node.client_certificate)
-                ahead_s[node.name] = parsedate_to_datetime(answer.headers["date"]).timestamp() - time.time()
-    if wrong := {name: each for name, each in ahead_s.items() if abs(each) > CLOCK_S_GOOD}:
-        text = ", ".join(f"{name} {abs(s):,.0f} s {'ahead' if s > 0 else 'behind'}" for name, s in wrong.items())
-        yield Finding("clocks", "warning", f"{text}; data may expire early or late", tuple(wrong))
-    elif ahead_s:
-        yield Finding("clocks", "ok", f"{len(ahead_s)} processes agree with this machine's clock")
+        pid = state.nodes[node.name].pid
+        start = state.nodes[node.name].start
+        if pid is None or not is_alive(pid, start) or is_process_suspended(pid):
+            continue
+        with suppress(Unreachable, KeyError, ValueError, TypeError):
+            response = admin_request(node.host, node.ports["admin"], "/healthz", tls=node.client_certificate)
+            node_time_s = parsedate_to_datetime(response.headers["date"]).timestamp()
+            skews_s[node.name] = node_time_s - time.time()
+    skewed_nodes = [name for name, skew_s in skews_s.items() if abs(skew_s) > CLOCK_S_GOOD]
+    if skewed_nodes:
+        text = ", ".join(_describe_skew(name, skews_s[name]) for name in skewed_nodes)
+        yield Finding("clocks", "warning", f"{text}; data may expire early or late", tuple(skewed_nodes))
+    elif skews_s:
+        yield Finding("clocks", "ok", f"{len(skews_s)} processes agree with this machine's clock")
+
+
+def _describe_skew(node: str, skew_s: float) -> str:
+    direction = "ahead" if skew_s > 0 else "behind"
+    return f"{node} {abs(skew_s):,.0f} s {direction}"
 
 
 def _check_docker(directory: ClusterDirectory, state: ClusterState | None) -> Iterator[Finding]:
@@ -241,11 +259,12 @@ def _check_docker(directory: ClusterDirectory, state: ClusterState | None) -> It
             connection.settimeout(2.0)
             connection.connect(path)
             connection.sendall(b"GET /_ping HTTP/1.0\r\n\r\n")
-            answer = connection.recv(1024)
+            response = connection.recv(1024)
     except OSError as error:
         yield Finding(name, "warning", f"{path}: {error.strerror or error}; needed for `docker compose up` only")
         return
-    if answer.startswith(b"HTTP/1.") and b" 200 " in answer.split(b"\r\n")[0]:
+    status_line = response.split(b"\r\n")[0]
+    if status_line.startswith(b"HTTP/1.") and b" 200 " in status_line:
         yield Finding(name, "ok", path)
     else:
         yield Finding(name, "warning", f"{path} responds, but is not a Docker engine")
@@ -253,19 +272,22 @@ def _check_docker(directory: ClusterDirectory, state: ClusterState | None) -> It
 
 def _check_client_tools(directory: ClusterDirectory, state: ClusterState | None) -> Iterator[Finding]:
     for program, source in (("etcdctl", "Debian's package etcd-client"), ("dig", "Debian's package bind9-dnsutils")):
-        found = shutil.which(program)
-        if found is None:
+        path = shutil.which(program)
+        if path is None:
             yield Finding(program, "warning", f"not found; install {source}")
         else:
-            yield Finding(program, "ok", found)
+            yield Finding(program, "ok", path)
 
 
 def _check_installations(directory: ClusterDirectory, state: ClusterState | None) -> Iterator[Finding]:
-    for service in (name for name, spec in SERVICES.items() if spec.runs_external_server):
+    for service, spec in SERVICES.items():
+        if not spec.runs_external_server:
+            continue
         try:
             yield Finding(service, "ok", check_installation(directory, state, service, f"{service}-1"))
         except OperatorError as error:
-            yield Finding(service, "failure" if state and service in state.services else "warning", str(error))
+            is_needed = state is not None and service in state.services
+            yield Finding(service, "failure" if is_needed else "warning", str(error))
 
 
 _CHECKS: tuple[Callable[[ClusterDirectory, ClusterState | None], Iterator[Finding]], ...] = (

@@ -1,6 +1,7 @@
 """`orrery logs`: prints the nodes' logs, with each line prefixed by its node."""
 
 import json
+import os
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -21,19 +22,22 @@ CRASH_LINES_MAX = 200
 """The number of final log lines that are searched for the cause of a crash."""
 FOLLOW_S = 0.2
 _LEVEL_COLOURS = {"warning": "yellow", "error": "red", "critical": "red", "debug": "dim"}
-_OWN_FIELDS = ("time", "level", "logger", "message", "node", "service")
+_STANDARD_FIELDS = ("time", "level", "logger", "message", "node", "service")
 
 
 def last_lines(path: Path, count: int, is_wanted: Callable[[str], bool] | None = None) -> list[str]:
     """Returns the last `count` lines that match `is_wanted`, oldest first. A missing file has no lines."""
     try:
         with path.open("rb") as file:
-            size = file.seek(0, 2)
+            size = file.seek(0, os.SEEK_END)
             file.seek(max(0, size - TAIL_BYTES_MAX))
             lines = file.read().decode(errors="replace").splitlines()
     except OSError:
         return []
-    return list(filter(is_wanted, lines))[-count:] if count > 0 else []
+    if count <= 0:
+        return []
+    matching = list(filter(is_wanted, lines))
+    return matching[-count:]
 
 
 def find_exit_cause(path: Path, since_wall_s: float) -> str:
@@ -42,14 +46,14 @@ def find_exit_cause(path: Path, since_wall_s: float) -> str:
     The cause is that of the last critical record, or a final line that is not a record, such as the end of a traceback
     that Python prints before logging is configured.
     """
-    is_last = True
+    is_after_last_record = True
     for line in reversed(last_lines(path, CRASH_LINES_MAX)):
         record = parse_log_record(line)
         if record is None:
-            if is_last and line.strip():
+            if is_after_last_record and line.strip():
                 return line.strip()
             continue
-        is_last = False
+        is_after_last_record = False
         if _record_epoch_s(record) < since_wall_s:
             break
         if record.get("level") == "critical":
@@ -60,32 +64,32 @@ def find_exit_cause(path: Path, since_wall_s: float) -> str:
 def logs(directory: ClusterDirectory, which: Sequence[str], lines: int, *, follow: bool, raw: bool) -> int:
     """Prints the last lines of each log, merged by time. With `follow`, keeps printing new lines."""
     state = directory.require_state()
-    wanted = [service_name(name) for each in which for name in each.split(",")] or state.services
+    requested = [service_name(name) for argument in which for name in argument.split(",")]
+    wanted = requested or state.services
     known = [*state.services, *state.nodes]
     for name in wanted:
         if name not in known:
             raise OperatorError(f"there is no service or node {name!r}; there are: {', '.join(known)}", code=2)
     names = [name for name, node in state.nodes.items() if name in wanted or node.service in wanted]
-    view = _LogPrinter(names, raw=raw)
+    printer = _LogPrinter(names, raw=raw)
     # Nodes that share a process share its log, in which each record names its node.
     files = dict.fromkeys(state.colocated_nodes(name)[0] for name in names)
     followed = {name: LogFollower(directory.log_path(name)) for name in files} if follow else {}
-    records = [
-        (_time_of(line), name, line)
-        for name in files
-        for line in last_lines(directory.log_path(name), lines, partial(view.is_selected, name))
-    ]
-    # A line without a timestamp, such as part of a traceback, inherits that of the previous line.
-    for index in range(1, len(records)):
-        if not records[index][0] and records[index][1] == records[index - 1][1]:
-            records[index] = (records[index - 1][0], *records[index][1:])
-    for _, name, line in sorted(records, key=lambda record: record[0]):
-        view.print_line(name, line)
+    records = []
+    for name in files:
+        timestamp = ""
+        for line in last_lines(directory.log_path(name), lines, partial(printer.is_selected, name)):
+            # A line without a timestamp, such as part of a traceback, inherits that of the previous line.
+            timestamp = _time_of(line) or timestamp
+            records.append((timestamp, name, line))
+    records.sort(key=lambda record: record[0])  # The sort is stable, so lines with equal timestamps keep their order.
+    for _, name, line in records:
+        printer.print_line(name, line)
     while follow:
         quiet = True
         for name, log in followed.items():
             for line in log.read():
-                view.print_line(name, line)
+                printer.print_line(name, line)
                 quiet = False
         if quiet:
             time.sleep(FOLLOW_S)
@@ -98,8 +102,11 @@ class LogFollower:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._file: BinaryIO | None = None
+        """The open file, or None until the file exists."""
         self._inode = -1
+        """The inode of `_file`. A different inode at the path means that the file was created or rotated."""
         self._partial = b""
+        """The bytes after the last newline that was read."""
         self._open(at_end=True)
 
     def _open(self, *, at_end: bool) -> None:
@@ -109,13 +116,14 @@ class LogFollower:
             return
         self._inode = self._path.stat().st_ino
         if at_end:
-            self._file.seek(0, 2)
+            self._file.seek(0, os.SEEK_END)
 
     def close(self) -> None:
         if self._file is not None:
             self._file.close()
 
     def read(self) -> list[str]:
+        """Returns the lines that were completed since the last call."""
         data = self._file.read(TAIL_BYTES_MAX) if self._file is not None else b""
         if not data:
             try:
@@ -125,11 +133,11 @@ class LogFollower:
                     data = self._file.read(TAIL_BYTES_MAX) if self._file is not None else b""
             except OSError:
                 return []
-        *whole, self._partial = (self._partial + data).split(b"\n")
+        *complete_lines, self._partial = (self._partial + data).split(b"\n")
         if len(self._partial) > LINE_BYTES_MAX:
-            whole.append(self._partial)
+            complete_lines.append(self._partial)
             self._partial = b""
-        return [line.decode(errors="replace") for line in whole]
+        return [line.decode(errors="replace") for line in complete_lines]
 
 
 class _LogPrinter:
@@ -156,23 +164,24 @@ def format_log_line(line: str) -> str:
     record = parse_log_record(line)
     if record is None:
         return line
-    stamp = escape_unprintable(str(record.get("time", "")))
+    timestamp = escape_unprintable(str(record.get("time", "")))
     level = escape_unprintable(str(record.get("level", "")))
     message = escape_unprintable(str(record.get("message", "")), MULTILINE_WHITESPACE)
-    rest = escape_unprintable(
-        " ".join(f"{key}={value}" for key, value in record.items() if key not in _OWN_FIELDS), MULTILINE_WHITESPACE
-    )
-    clock = stamp[11:23] if "T" in stamp[:11] else stamp
+    pairs = [f"{key}={value}" for key, value in record.items() if key not in _STANDARD_FIELDS]
+    extra_fields = escape_unprintable(" ".join(pairs), MULTILINE_WHITESPACE)
+    is_iso_8601 = "T" in timestamp[: len("YYYY-MM-DDT")]
+    clock = timestamp[len("YYYY-MM-DDT") : len("YYYY-MM-DDThh:mm:ss.sss")] if is_iso_8601 else timestamp
     shown_level = f"{level:<7}"
     if has_colour(sys.stdout):
         shown_level = colourize(shown_level, _LEVEL_COLOURS.get(level, "green"), sys.stdout)
-        rest = colourize(rest, "dim", sys.stdout) if rest else rest
-    return " ".join(part for part in (clock, shown_level, message, rest) if part)
+        extra_fields = colourize(extra_fields, "dim", sys.stdout) if extra_fields else extra_fields
+    return " ".join(part for part in (clock, shown_level, message, extra_fields) if part)
 
 
 def node_of_line(log: str, line: str) -> str:
     """Returns the node that wrote a line. Several nodes may share a log."""
-    return str((parse_log_record(line) or {}).get("node") or log)
+    record = parse_log_record(line) or {}
+    return str(record.get("node") or log)
 
 
 def parse_log_record(line: str) -> dict[str, object] | None:
@@ -194,4 +203,5 @@ def _record_epoch_s(record: dict[str, object]) -> float:
 
 
 def _time_of(line: str) -> str:
-    return str((parse_log_record(line) or {}).get("time", ""))
+    record = parse_log_record(line) or {}
+    return str(record.get("time", ""))

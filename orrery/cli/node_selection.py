@@ -20,13 +20,14 @@ def find_leader(state: ClusterState, service: str) -> str | None:
     names = _nodes_of(state, service)
     # A partitioned leader keeps its role until its election timeout expires.
     cuts = {frozenset(link) for link in state.cuts}
-    leaders = [
-        name
-        for name in names
-        if state.nodes[name].is_active
-        and sum(frozenset((name, peer)) not in cuts for peer in names) > len(names) // 2
-        and fetch_process_info(resolve_node(state, name)).role == "leader"
-    ]
+    leaders = []
+    for name in names:
+        if not state.nodes[name].is_active:
+            continue
+        reachable = [peer for peer in names if frozenset((name, peer)) not in cuts]
+        has_quorum = len(reachable) > len(names) // 2
+        if has_quorum and fetch_process_info(resolve_node(state, name)).role == "leader":
+            leaders.append(name)
     return leaders[0] if len(leaders) == 1 else None
 
 
@@ -44,7 +45,10 @@ def select_all(
     selected = []
     for name in names:
         nodes = _nodes_of(state, name)
-        selected += [node for node in nodes if is_wanted(state.nodes[node])] if nodes else [name]
+        if nodes:
+            selected += [node for node in nodes if is_wanted(state.nodes[node])]
+        else:
+            selected.append(name)
     return selected
 
 

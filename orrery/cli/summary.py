@@ -26,6 +26,8 @@ ADDRESSES_MAX = 2
 """Maximum number of addresses in a service's row."""
 LOG_INTERVAL_S = 20.0
 """Interval in seconds at which a slow start logs its progress to stderr when there is no terminal."""
+_FIXED_COMMAND_COUNT = 3
+"""The number of commands that the summary always suggests: `env`, `status` and `down`."""
 _CACHE_PASSWORDS = ("cache.password", "cache.password_file")
 _KAFKA_LOGIN = (
     '-X security.protocol=sasl_plaintext -X sasl.mechanism=PLAIN -X sasl.username=root -X "sasl.password=$ORRERY_TOKEN"'
@@ -56,26 +58,35 @@ class StartProgress:
 
     def _refresh(self) -> None:
         if self._is_live:
-            self._draw([self._service_line(service) for service in dict.fromkeys(self._services.values())])
-        elif time.monotonic() > self._log_due_s and (waiting := self._unready_nodes(list(self._states))):
-            self._log_due_s = time.monotonic() + LOG_INTERVAL_S
-            ready = f"{len(self._states) - len(waiting)} of {len(self._states)} nodes are ready"
-            print(f"{ready}; {waiting[0]}: {self._states[waiting[0]]}", file=sys.stderr, flush=True)
+            services = dict.fromkeys(self._services.values())
+            self._draw([self._service_line(service) for service in services])
+        elif time.monotonic() > self._log_due_s:
+            self._log_progress()
+
+    def _log_progress(self) -> None:
+        waiting = self._unready_nodes(list(self._states))
+        if not waiting:
+            return
+        self._log_due_s = time.monotonic() + LOG_INTERVAL_S
+        ready = f"{len(self._states) - len(waiting)} of {len(self._states)} nodes are ready"
+        print(f"{ready}; {waiting[0]}: {self._states[waiting[0]]}", file=sys.stderr, flush=True)
 
     def _unready_nodes(self, names: Sequence[str]) -> list[str]:
         return [name for name in names if self._states[name] != "ready"]
 
     def _service_line(self, service: str) -> str:
-        names = [name for name, its in self._services.items() if its == service]
+        names = [name for name, node_service in self._services.items() if node_service == service]
         waiting = self._unready_nodes(names)
         line = f"{service:<10} {len(names) - len(waiting)}/{len(names)} ready"
         if not waiting:
             return colourize(line, "green", sys.stdout)
+        line += f"  {waiting[0]}: {self._states[waiting[0]]}"
         # A line that wraps would throw off the cursor movement.
-        return f"{line}  {waiting[0]}: {self._states[waiting[0]]}"[: shutil.get_terminal_size().columns - 1]
+        return line[: shutil.get_terminal_size().columns - 1]
 
     def _draw(self, lines: list[str]) -> None:
         if lines != self._drawn:
+            # Moves the cursor up to the first drawn line, and clears the screen from there.
             erase = f"\r\x1b[{len(self._drawn)}A\x1b[J" if self._drawn else ""
             print(erase + "".join(f"{line}\n" for line in lines), end="", flush=True)
             self._drawn = lines
@@ -86,13 +97,13 @@ def format_summary(
 ) -> str:
     """Returns the services, the console's address, and as many example commands as fit into LINES_MAX lines."""
     nodes = cluster_nodes(state)
-    stable = [
-        node_with_stable_addresses(directory, state, [n for n in nodes if n.service.name == name])
-        for name in state.services
-    ]
+    stable_nodes = []
+    for name in state.services:
+        service_nodes = [node for node in nodes if node.service.name == name]
+        stable_nodes.append(node_with_stable_addresses(directory, state, service_nodes))
     variables = client_environment(directory, state)
     services = [
-        (*_service_cells(node.service.name, report.rows), _client_addresses(node, variables)) for node in stable
+        (*_service_cells(node.service.name, report.rows), _client_addresses(node, variables)) for node in stable_nodes
     ]
     lines = [
         headline,
@@ -115,15 +126,14 @@ def format_summary(
         bundle = CertificateAuthority(directory.certificates).write_pkcs12_bundle("client")
         lines.append("Browsers warn about the cluster's own certificate authority. Other pages need a certificate:")
         lines.append(f"import {bundle}, password {BUNDLE_PASSWORD.decode()}.")
-    has_room = len(lines) + 2 + len(default_services()) + 3 <= LINES_MAX  # With an example for each default service.
-    lines += ["", "Try:"] if lines[-1] and has_room else ["Try:"]
-    where = (
-        ""
-        if directory.root == Path(default_data_dir()).absolute()
-        else f" --data-dir {shlex.quote(str(directory.root))}"
-    )
+    # A blank line precedes the heading only if it leaves room for one example of each default service.
+    spaced_heading = ["", "Try:"]
+    lines_needed = len(lines) + len(spaced_heading) + len(default_services()) + _FIXED_COMMAND_COUNT
+    lines += spaced_heading if lines[-1] and lines_needed <= LINES_MAX else ["Try:"]
+    is_default_directory = directory.root == Path(default_data_dir()).absolute()
+    where = "" if is_default_directory else f" --data-dir {shlex.quote(str(directory.root))}"
     orrery = "orrery" if sys.argv[0].endswith(("main.py", "pytest")) else shlex.quote(sys.argv[0])
-    examples = _example_commands(state, stable, LINES_MAX - len(lines) - 3)
+    examples = _example_commands(state, stable_nodes, LINES_MAX - len(lines) - _FIXED_COMMAND_COUNT)
     commands = [f'eval "$({orrery} env{where})"', *examples, f"{orrery} status{where}", f"{orrery} down{where}"]
     return "\n".join([*lines, *(f"  {colourize(command, 'cyan', sys.stdout)}" for command in commands)])
 
@@ -131,46 +141,67 @@ def format_summary(
 def _service_cells(service: str, rows: Sequence[StatusRow]) -> tuple[str, str, str]:
     rows = [row for row in rows if row.service == service]
     ready = sum(row.state == "running" for row in rows)
-    return service, f"{ready}/{len(rows)}", next((row.node for row in rows if row.role == "leader"), "-")
+    leader = next((row.node for row in rows if row.role == "leader"), "-")
+    return service, f"{ready}/{len(rows)}", leader
 
 
 def _client_addresses(node: Node, variables: Mapping[str, str]) -> str:
     """Returns the addresses that `orrery env` gives the original systems' clients, or else the first endpoint."""
-    protocols = {each.endpoint for each in node.service.standard_ports}
-    names = [each.name for each in node.service.environment if each.endpoint in protocols]
-    addresses = list(dict.fromkeys(variables[name].partition(",")[0] for name in names if name in variables))
+    protocols = {port.endpoint for port in node.service.standard_ports}
+    names = [variable.name for variable in node.service.environment if variable.endpoint in protocols]
+    first_addresses = [variables[name].partition(",")[0] for name in names if name in variables]
+    addresses = list(dict.fromkeys(first_addresses))
     return " ".join(addresses[:ADDRESSES_MAX]) or next(iter(node.endpoints.values()))
 
 
-def _example_commands(state: ClusterState, stable: Sequence[Node], count: int) -> list[str]:
+def _example_commands(state: ClusterState, stable_nodes: Sequence[Node], count: int) -> list[str]:
     """Returns at most `count` commands. Every service gets its first example before any gets a second one."""
-    groups = [[example.format_map(node.endpoints) for example in node.service.examples] for node in stable]
-    ranked = [command for rank in zip_longest(*groups) for command in rank if command is not None]
-    metrics = f"curl {stable[0].endpoints['admin']}/metrics"
-    chosen = [*ranked, metrics][: max(0, count)]
-    commands = [command for group in (*groups, [metrics]) for command in group if command in chosen]
-    if not state.users_keys_file and any(map(state.settings.get("cache", {}).get, _CACHE_PASSWORDS)):
-        commands = [
-            re.sub(r"^redis-cli -u \S+", 'redis-cli --no-auth-warning -u "$REDIS_URL"', each) for each in commands
-        ]
-    if state.users_keys_file:
-        # etcdctl and aws read their credentials from the environment, and Kafka accepts root's certificate.
-        logins = {
-            "curl": '-u "root:$ORRERY_TOKEN"',
-            "redis-cli": '--user root --pass "$ORRERY_TOKEN" --no-auth-warning',
-            **({} if state.certificates else {"kcat": _KAFKA_LOGIN}),
-        }
-        for program, added in logins.items():
-            commands = [
-                each if each == metrics else each.replace(f"{program} ", f"{program} {added} ") for each in commands
-            ]
-        # DNS clients are anonymous, so they see no services by default.
-        commands = [command for command in commands if not command.startswith("dig ")]
-    if (files := client_certificate(state.certificates)) is None:
+    examples_by_service = [_format_examples(node) for node in stable_nodes]
+    by_priority = []
+    for nth_examples in zip_longest(*examples_by_service):
+        by_priority += [command for command in nth_examples if command is not None]
+    metrics_command = f"curl {stable_nodes[0].endpoints['admin']}/metrics"
+    chosen = [*by_priority, metrics_command][: max(0, count)]
+    commands = []
+    for examples in (*examples_by_service, [metrics_command]):
+        commands += [command for command in examples if command in chosen]
+    commands = _add_credentials(state, commands, metrics_command)
+    return _add_tls_options(state, commands)
+
+
+def _format_examples(node: Node) -> list[str]:
+    return [example.format_map(node.endpoints) for example in node.service.examples]
+
+
+def _add_credentials(state: ClusterState, commands: list[str], metrics_command: str) -> list[str]:
+    """Returns `commands` with the credentials that the cluster requires. `metrics_command` is left unchanged."""
+    if not state.users_keys_file:
+        cache_settings = state.settings.get("cache", {})
+        if not any(cache_settings.get(key) for key in _CACHE_PASSWORDS):
+            return commands
+        redis_cli = 'redis-cli --no-auth-warning -u "$REDIS_URL"'
+        return [re.sub(r"^redis-cli -u \S+", redis_cli, command) for command in commands]
+    # etcdctl and aws read their credentials from the environment, and Kafka accepts root's certificate.
+    logins = {"curl": '-u "root:$ORRERY_TOKEN"', "redis-cli": '--user root --pass "$ORRERY_TOKEN" --no-auth-warning'}
+    if not state.certificates:
+        logins["kcat"] = _KAFKA_LOGIN
+    commands = [command if command == metrics_command else _add_options(command, logins) for command in commands]
+    # DNS clients are anonymous, so they see no services by default.
+    return [command for command in commands if not command.startswith("dig ")]
+
+
+def _add_tls_options(state: ClusterState, commands: list[str]) -> list[str]:
+    """Returns `commands` with the client certificate, if the cluster has one."""
+    files = client_certificate(state.certificates)
+    if files is None:
         return commands
     tls = shlex.join(["--cacert", files.ca, "--cert", files.certificate, "--key", files.key])
     kafka = " ".join(f"-X ssl.{name}.location={shlex.quote(file)}" for name, file in files._asdict().items())
     options = {"curl": f"--proto-default https {tls}", "redis-cli": tls, "kcat": f"-X security.protocol=ssl {kafka}"}
-    for program, added in options.items():
-        commands = [command.replace(f"{program} ", f"{program} {added} ") for command in commands]
-    return commands
+    return [_add_options(command, options) for command in commands]
+
+
+def _add_options(command: str, options_by_program: Mapping[str, str]) -> str:
+    for program, options in options_by_program.items():
+        command = command.replace(f"{program} ", f"{program} {options} ")
+    return command

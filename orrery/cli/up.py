@@ -38,6 +38,9 @@ WATCH_S = 1.0
 REGISTERED_S_MAX = 5.0
 """The maximum time in seconds to wait until the registry lists the ready processes as healthy."""
 
+_INTERRUPTED_EXIT_CODE = 130
+"""The exit code that shells use for a command that Ctrl-C ended."""
+
 
 class Interrupted(KeyboardInterrupt):
     """The process received SIGINT, SIGTERM or SIGHUP. An event loop passes this base class on to its caller."""
@@ -64,34 +67,31 @@ def up(
     Without `detach`, it then stays in the foreground until it is interrupted, unless the cluster was already running.
     """
     supervisor = Supervisor(directory, ready_s_max=timeout)
-    known = directory.load()
-    keeps_tls = known is not None and bool(known.certificates) and supervisor.is_running_or_has_data(known)
+    stored = directory.load()
+    keeps_tls = stored is not None and bool(stored.certificates) and supervisor.is_running_or_has_data(stored)
     require_safe_host(host or layout.HOST, insecure=insecure, secure=secure or keeps_tls)
-    project = project_for_start(directory, is_new=not supervisor.is_running_or_has_data(known))
-    authenticates = users or secure or (known is not None and bool(known.users_keys_file or known.certificates))
+    project = project_for_start(directory, is_new=not supervisor.is_running_or_has_data(stored))
+    has_stored_authentication = stored is not None and bool(stored.users_keys_file or stored.certificates)
+    authenticates = users or secure or has_stored_authentication
     options = combine_options(
         project, services, profile, dev, parse_ports_option(ports), settings, authenticates=authenticates
     )
     changes = options.settings
-    directory.create()
-    if conflicts := find_conflicts(directory.root):
-        raise OperatorError(
-            f"{conflicts[0]} has the name of one of Orrery's files, which it overwrites or deletes; "
-            "use a directory of its own as --data-dir"
-        )
-    hide_from_git(directory.root)
+    _prepare_directory(directory)
     running: list[str] = []
     try:
         with _raise_on_signals():
             with directory.locked(), ExitStack() as reservation:
-                known = directory.load()
-                running = supervisor.running_nodes(known) if known is not None else []
-                previous = known.settings if known is not None else {}
+                stored = directory.load()  # Another command may have changed the state before this one took the lock.
+                running = supervisor.running_nodes(stored) if stored is not None else []
+                previous_settings = stored.settings if stored is not None else {}
                 base = port_base if port_base != "auto" else None
-                is_new = not supervisor.is_running_or_has_data(known)
-                is_auto = port_base == "auto" or (port_base is None and is_new and options.ports is not None)
-                if is_auto and supervisor.can_move_ports(known):
-                    avoided = chosen_numbers(options.ports) | chosen_numbers(project.ports if project else None)
+                is_new = not supervisor.is_running_or_has_data(stored)
+                is_new_with_standard_ports = is_new and options.ports is not None
+                picks_port_base = port_base == "auto" or (port_base is None and is_new_with_standard_ports)
+                if picks_port_base and supervisor.can_move_ports(stored):
+                    project_ports = project.ports if project else None
+                    avoided = chosen_numbers(options.ports) | chosen_numbers(project_ports)
                     base = reservation.enter_context(reserve_ports(host or layout.HOST, layout.PORT_SPAN, avoided))
                 profile = options.profile if is_new else profile
                 state = supervisor.prepare_state(
@@ -105,68 +105,92 @@ def up(
                     dev=options.dev,
                     ports=options.ports,
                 )
-                if known is not None and not known.dev:
+                if stored is not None and not stored.dev:
                     require_insecure_for_dev_mode(state, insecure=insecure)
-                if options.profile not in (None, state.profile):
-                    print_error(f"warning: the cluster keeps the profile {state.profile} until `orrery reset`")
-                if host not in (None, state.host):
-                    print_error(f"warning: the cluster keeps the address {state.host}")
+                _warn_about_ignored_options(state, options.profile, host)
                 may_seed = is_new or load_record(directory).seeded is not None
                 if may_seed and project is not None and project.has_scripts:
                     reject_other_servers(project, directory, state)
                 if is_new:
                     record_new_cluster(directory, project)
-                has_work = bool(changes) or project is not None or known is None or state.services != known.services
+                changes_services = stored is not None and state.services != stored.services
+                has_work = bool(changes) or project is not None or stored is None or changes_services
                 if running and not detach and not has_work:
                     raise OperatorError(
                         f"the cluster in {directory.root} is already running; see `orrery status`, `orrery logs -f` "
                         "and `orrery down`"
                     )
-                started = _start_nodes(supervisor, state, known, changes)
+                started = _start_nodes(supervisor, state, stored, changes)
                 if changes:
                     directory.save(state)
-                if known is not None and state.services != known.services:
+                if changes_services:
                     supervisor.stop_console(state)  # A console of an earlier release fails on an unknown service.
                 console = _start_console(supervisor, state)
-            restarted = _apply_settings(supervisor, state, changes, previous, timeout)
+            restarted = _apply_settings(supervisor, state, changes, previous_settings, timeout)
             state = directory.require_state()
-            headline = "is ready." if started else "is already running."
-            if restarted:
-                headline = f"is ready. Restarted {', '.join(restarted)} to apply the settings."
-            found = wait_until_registered(directory, state, REGISTERED_S_MAX if started or restarted else 0.0)
+            registration_wait_s = REGISTERED_S_MAX if started or restarted else 0.0
+            report = wait_until_registered(directory, state, registration_wait_s)
             if project is not None:
                 _apply_create(supervisor, state, project, keeps_running=detach or bool(running))
                 _check_variables(directory, state, project)
-            print(
-                format_summary(directory, state, found, console, f"The cluster in {directory.root} {headline}"),
-                flush=True,
-            )
+            headline = _format_headline(directory, started, restarted)
+            print(format_summary(directory, state, report, console, headline), flush=True)
             if detach or running:
                 return 0
             print(colourize("Ctrl-C stops the cluster.", "dim", sys.stdout), flush=True)
             return _monitor_foreground(directory, supervisor, state)
     except Interrupted:
         # A cluster that was running before this command keeps running.
-        return 130 if running else _stop_cluster(directory, supervisor)
+        return _INTERRUPTED_EXIT_CODE if running else _stop_cluster(directory, supervisor)
+
+
+def _prepare_directory(directory: ClusterDirectory) -> None:
+    """Creates the cluster directory. Raises OperatorError if Orrery would overwrite another file in it."""
+    directory.create()
+    if conflicts := find_conflicts(directory.root):
+        raise OperatorError(
+            f"{conflicts[0]} has the name of one of Orrery's files, which it overwrites or deletes; "
+            "use a directory of its own as --data-dir"
+        )
+    hide_from_git(directory.root)
+
+
+def _warn_about_ignored_options(state: ClusterState, profile: str | None, host: str | None) -> None:
+    if profile not in (None, state.profile):
+        print_error(f"warning: the cluster keeps the profile {state.profile} until `orrery reset`")
+    if host not in (None, state.host):
+        print_error(f"warning: the cluster keeps the address {state.host}")
+
+
+def _format_headline(directory: ClusterDirectory, started: Sequence[str], restarted: Sequence[str]) -> str:
+    if restarted:
+        return f"The cluster in {directory.root} is ready. Restarted {', '.join(restarted)} to apply the settings."
+    if started:
+        return f"The cluster in {directory.root} is ready."
+    return f"The cluster in {directory.root} is already running."
 
 
 def _start_nodes(
-    supervisor: Supervisor, state: ClusterState, known: ClusterState | None, changes: Settings
+    supervisor: Supervisor, state: ClusterState, stored: ClusterState | None, changes: Settings
 ) -> list[str]:
     """Starts the nodes that are down, and returns their names.
 
     If a node fails, the services that existed before get their previous settings back, so that the next start succeeds.
     """
-    existing = known.services if known is not None and supervisor.is_running_or_has_data(known) else []
+    existing_services = []
+    if stored is not None and supervisor.is_running_or_has_data(stored):
+        existing_services = stored.services
     try:
         with StartProgress(state) as progress:
             return supervisor.start_all(state, progress.update)
     except OperatorError as error:
-        previous = {} if known is None else known.settings
-        changed = [each for each in changes if each in existing and state.settings.get(each) != previous.get(each)]
-        if known is None or not changed or not isinstance(error.__cause__, NodeFailed):
+        if stored is None or not isinstance(error.__cause__, NodeFailed):
             raise
-        state.settings |= {service: known.settings.get(service, {}) for service in changed}
+        candidates = [service for service in changes if service in existing_services]
+        changed = [service for service in candidates if state.settings.get(service) != stored.settings.get(service)]
+        if not changed:
+            raise
+        state.settings |= {service: stored.settings.get(service, {}) for service in changed}
         supervisor.directory.save(state)
         raise OperatorError(
             f"{error}\nThe settings of {', '.join(changed)} were not changed; `orrery up` uses the previous ones."
@@ -190,10 +214,11 @@ def _apply_settings(
         with StartProgress(state, pending) as progress:
             rolling_restart(supervisor, pending, progress.update, wait_s)
     except NodeFailed as failure:
-        with directory.locked_state() as failed:
-            changed = [name for name in affected if not layout.pending_settings(directory, failed, name)]
-            failed.settings = previous
-            supervisor.stop(failed, [failure.node])
+        with directory.locked_state() as failed_state:
+            # Nodes without pending settings already have the new ones, so the rollback must restart them.
+            changed = [name for name in affected if not layout.pending_settings(directory, failed_state, name)]
+            failed_state.settings = previous
+            supervisor.stop(failed_state, [failure.node])
         try:
             rolling_restart(supervisor, changed, lambda *_: None, wait_s)
         except OperatorError as error:
@@ -236,18 +261,18 @@ def wait_until_registered(directory: ClusterDirectory, state: ClusterState, with
     """Returns the cluster's status as soon as the registry lists all nodes as healthy, or after `within_s`."""
     deadline_s = time.monotonic() + within_s
     while True:
-        found = collect_status(directory, state)
-        has_registry = bool(found.registry.source or found.registry.problem)
-        settled = not has_registry or all(row.health == "passing" for row in found.rows if row.pid)
+        report = collect_status(directory, state)
+        has_registry = bool(report.registry.source or report.registry.problem)
+        settled = not has_registry or all(row.health == "passing" for row in report.rows if row.pid)
         if settled or time.monotonic() > deadline_s:
-            return found
+            return report
         time.sleep(POLL_S)
 
 
 def _monitor_foreground(directory: ClusterDirectory, supervisor: Supervisor, started: ClusterState) -> int:
     """Reports processes that exit, until all are stopped or a signal arrives."""
     # All were alive a moment ago, so one that has exited since then is reported too.
-    lived = {name: node.pid for name, node in started.nodes.items()}
+    live_pids = {name: node.pid for name, node in started.nodes.items()}
     while True:
         time.sleep(WATCH_S)
         processes.reap_children()
@@ -258,8 +283,10 @@ def _monitor_foreground(directory: ClusterDirectory, supervisor: Supervisor, sta
         alive = supervisor.running_nodes(state)
         for name, node in state.nodes.items():
             if name in alive:
-                lived[name] = node.pid
-            elif lived.pop(name, None) is not None:
+                live_pids[name] = node.pid
+                continue
+            exited_pid = live_pids.pop(name, None)
+            if exited_pid is not None:
                 _report_exit(supervisor, state, name)
         if not alive and all(node.desired == "stopped" for node in state.nodes.values()):
             supervisor.stop_console(state)
@@ -274,8 +301,8 @@ def _report_exit(supervisor: Supervisor, state: ClusterState, name: str) -> None
         return
     child = supervisor.children.get(name)
     code = child.returncode if child is not None else None
-    shown = "\n".join(f"  {name} | {line}" for line in supervisor.log_tail(state, name))
-    print_error(f"{name} crashed (exit code {code}); `orrery start {name}` starts it again.\n{shown}")
+    log_tail = "\n".join(f"  {name} | {line}" for line in supervisor.log_tail(state, name))
+    print_error(f"{name} crashed (exit code {code}); `orrery start {name}` starts it again.\n{log_tail}")
 
 
 def _stop_cluster(directory: ClusterDirectory, supervisor: Supervisor) -> int:
@@ -288,7 +315,7 @@ def _stop_cluster(directory: ClusterDirectory, supervisor: Supervisor) -> int:
             for name in supervisor.stop(state, list(state.nodes)):
                 print_error(f"{name} did not stop in time and was killed")
             supervisor.stop_console(state)
-    return 130
+    return _INTERRUPTED_EXIT_CODE
 
 
 @contextmanager
@@ -298,9 +325,9 @@ def _raise_on_signals() -> Iterator[None]:
         raise Interrupted
 
     numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    before = {number: signal.signal(number, interrupt) for number in numbers}
+    previous_handlers = {number: signal.signal(number, interrupt) for number in numbers}
     try:
         yield
     finally:
-        for number, handler in before.items():
+        for number, handler in previous_handlers.items():
             signal.signal(number, handler)
