@@ -82,7 +82,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if not argv:
         parser.print_help(sys.stderr)
         return 2
-    options = vars(parser.parse_args(["version"] if argv[0] in ("--version", "-V") else argv))
+    if argv[0] in ("--version", "-V"):
+        argv = ["version"]
+    options = vars(parser.parse_args(argv))
     command = options.pop("command")
     del options["version"]
     try:
@@ -195,6 +197,23 @@ def command_parser() -> argparse.ArgumentParser:
             add_data_dir(command, "the cluster's directory")
         return command
 
+    _add_lifecycle_commands(add_command)
+    _add_node_commands(add_command)
+    _add_network_commands(add_command)
+    _add_deployment_commands(add_command)
+    for name, spec in SERVICES.items():
+        if spec.command:
+            service_command = add_command(spec.command_name or name, spec.command, cluster=False)
+            service_command.module = f"services.{name}.operations.command"
+    for name, (module, text) in COMMANDS.items():
+        add_command(name, text, cluster=False).module = module
+    add_command("version", "print the version", cluster=False)
+    parser.epilog = _format_command_groups(summaries)
+    return parser
+
+
+def _add_lifecycle_commands(add_command: Callable[..., LazyCommandParser]) -> None:
+    """Declares the commands that start, inspect and stop a whole cluster."""
     up = add_command("up", "start the cluster as local processes and wait until it is ready")
     add_cluster_arguments(up)
     up.add_argument(
@@ -224,6 +243,9 @@ def command_parser() -> argparse.ArgumentParser:
         "--json", dest="as_json", action="store_true", help="print JSON"
     )
 
+
+def _add_node_commands(add_command: Callable[..., LazyCommandParser]) -> None:
+    """Declares the commands that act on single nodes."""
     for name, text, meaning in (
         ("stop", "stop nodes gracefully", "all its nodes"),
         ("start", "start nodes and wait until they are ready", "its nodes that are down"),
@@ -266,6 +288,9 @@ def command_parser() -> argparse.ArgumentParser:
 
     restart.add_argument("--rolling", action="store_true", help="has no effect; restarts are always rolling")
 
+
+def _add_network_commands(add_command: Callable[..., LazyCommandParser]) -> None:
+    """Declares the commands that cut and restore links."""
     partition = add_command("partition", "cut the links between nodes; clients still reach all of them")
     partition.add_argument(
         "sides",
@@ -278,6 +303,9 @@ def command_parser() -> argparse.ArgumentParser:
         "--all", dest="all_faults", action="store_true", help="also resume paused nodes and start those that are down"
     )
 
+
+def _add_deployment_commands(add_command: Callable[..., LazyCommandParser]) -> None:
+    """Declares the commands that need no cluster directory."""
     serve = add_command("serve", "run one node in the foreground, as a container does", cluster=False)
     serve.add_argument("service", metavar="SERVICE")
     serve.add_argument("--config", metavar="FILE", help="a TOML file; ORRERY_* overrides it (default: $ORRERY_CONFIG)")
@@ -295,24 +323,15 @@ def command_parser() -> argparse.ArgumentParser:
     health.add_argument("--admin", metavar="HOST:PORT", help="its admin port (default: $ORRERY_ADMIN__LISTEN)")
     key = add_command("make-key", "create key files that do not exist yet", cluster=False)
     key.add_argument("files", metavar="FILE", nargs="+")
-    for name, spec in SERVICES.items():
-        if spec.command:
-            service_command = add_command(spec.command_name or name, spec.command, cluster=False)
-            service_command.module = f"services.{name}.operations.command"
-    for name, (module, text) in COMMANDS.items():
-        add_command(name, text, cluster=False).module = module
-    add_command("version", "print the version", cluster=False)
-    parser.epilog = _format_command_groups(summaries)
-    return parser
 
 
 def _format_command_groups(summaries: dict[str, str]) -> str:
     listed = {name for names in GROUPS.values() for name in names}
     groups = GROUPS | {SERVICE_GROUP: tuple(name for name in summaries if name not in listed)}
-    sections = (
-        "\n".join([f"{title}:", *(f"  {name:<11} {summaries[name]}" for name in names)])
-        for title, names in groups.items()
-    )
+    sections = []
+    for title, names in groups.items():
+        lines = [f"  {name:<11} {summaries[name]}" for name in names]
+        sections.append("\n".join([f"{title}:", *lines]))
     footer = (
         "`orrery COMMAND --help` describes a command. The cluster's directory is\n"
         "--data-dir, $ORRERY_DATA_DIR, or .orrery here or next to orrery.toml."
