@@ -12,6 +12,8 @@ LONG_MAX = (1 << 63) - 1
 INT_MAX = (1 << 31) - 1
 DAY_MS = 24 * 60 * 60 * 1000
 VALUE_LENGTH_MAX = 4000
+_INTEGER_PATTERN = r"[+-]?[0-9]+"
+_DECIMAL_PATTERN = r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?"
 
 
 class ConfigType(IntEnum):
@@ -35,7 +37,9 @@ class ConfigDefinition(NamedTuple):
     default: str
     documentation: str
     least: int = -LONG_MAX
+    """The minimum value of a number."""
     most: int = LONG_MAX
+    """The maximum value of a number."""
     choices: tuple[str, ...] = ()
     """The allowed values of a string, a boolean or a list element."""
 
@@ -47,18 +51,21 @@ class ConfigDefinition(NamedTuple):
         if self.type is ConfigType.BOOLEAN:
             choices = self.choices or ("true", "false")
             return "" if value.lower() in choices else f"must be {' or '.join(choices)}"
-        if self.type in (ConfigType.STRING, ConfigType.LIST):
-            parts = [part.strip() for part in value.split(",") if value] if self.type is ConfigType.LIST else [value]
-            if self.choices and not set(parts) <= set(self.choices):
-                return f"must be {'of' if self.type is ConfigType.LIST else 'one of'} {', '.join(self.choices)}"
+        if self.type is ConfigType.LIST:
+            elements = {element.strip() for element in value.split(",")} if value else set()
+            if self.choices and not elements.issubset(self.choices):
+                return f"must be of {', '.join(self.choices)}"
             return ""
-        decimal = r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?"
-        pattern = decimal if self.type is ConfigType.DOUBLE else r"[+-]?[0-9]+"
+        if self.type is ConfigType.STRING:
+            if self.choices and value not in self.choices:
+                return f"must be one of {', '.join(self.choices)}"
+            return ""
+        pattern = _DECIMAL_PATTERN if self.type is ConfigType.DOUBLE else _INTEGER_PATTERN
         if re.fullmatch(pattern, value) is None:
             return f"must be a number of type {self.type.name}"
-        most = min(self.most, INT_MAX) if self.type is ConfigType.INT else self.most
+        maximum = min(self.most, INT_MAX) if self.type is ConfigType.INT else self.most
         number = float(value) if self.type is ConfigType.DOUBLE else int(value)
-        return "" if self.least <= number <= most else f"must be from {self.least} to {most}"
+        return "" if self.least <= number <= maximum else f"must be from {self.least} to {maximum}"
 
 
 _IGNORED = "Accepted but ignored: "
@@ -135,7 +142,7 @@ _DEFINITIONS = (
     ConfigDefinition("unclean.leader.election.enable", "unclean.leader.election.enable", _BOOLEAN, "false",
         _IGNORED + "only a broker that has every acknowledged record can lead."),
 )  # fmt: skip
-DEFINITIONS: Mapping[str, ConfigDefinition] = {each.name: each for each in _DEFINITIONS}
+DEFINITIONS: Mapping[str, ConfigDefinition] = {definition.name: definition for definition in _DEFINITIONS}
 """Definitions by name, in alphabetical order."""
 
 

@@ -68,20 +68,21 @@ class TransactionCoordinator:
 
     def __init__(self, node: BrokerNode) -> None:
         self._node = node
-        self._ids: Iterator[int] = iter(())
-        self._taking_ids = asyncio.Lock()
+        self._reserved_producer_ids: Iterator[int] = iter(())
+        self._producer_ids_lock = asyncio.Lock()
         self._scope = TaskScope("transactions")
-        self._endings: dict[tuple[str, int], asyncio.Task[None]] = {}
+        self._completion_tasks: dict[tuple[str, int], asyncio.Task[None]] = {}
+        """The running tasks that complete transactions, by transactional ID and transaction number."""
         self._first_seen_s: dict[tuple[str, int], float] = {}
         """Time at which this broker first saw each unfinished transaction that it coordinates."""
 
     async def run(self) -> None:
         async with self._scope:
-            next_forget_s = self._node.clock.monotonic_s() + ID_EXPIRY_INTERVAL_S
+            next_expiry_s = self._node.clock.monotonic_s() + ID_EXPIRY_INTERVAL_S
             while True:
                 self.complete_due_transactions()
-                if self._node.clock.monotonic_s() >= next_forget_s:
-                    next_forget_s += ID_EXPIRY_INTERVAL_S
+                if self._node.clock.monotonic_s() >= next_expiry_s:
+                    next_expiry_s += ID_EXPIRY_INTERVAL_S
                     with job_item("transactional ID expiry", "all shards"):
                         await self._expire_unused_ids()
                 await asyncio.sleep(aligned_delay_s(SWEEP_INTERVAL_S))
@@ -91,13 +92,8 @@ class TransactionCoordinator:
         await self._node.backup_hold.hold(for_s)
         if not for_s:
             return
-        await asyncio.gather(
-            *(
-                self._wait_for_completion(name)
-                for name, _, record in self.unfinished_transactions()
-                if record.is_prepared
-            )
-        )
+        decided = [name for name, _, record in self.unfinished_transactions() if record.is_prepared]
+        await asyncio.gather(*(self._wait_for_completion(name) for name in decided))
 
     async def _propose_decision(self, name: str, command: TransactionsCommand[ResultT]) -> ResultT:
         """Proposes a command that may commit or abort a transaction. Waits while a backup holds this broker."""
@@ -105,17 +101,20 @@ class TransactionCoordinator:
             return await self._node.shard_for_key(name).propose(command)
 
     async def _new_producer_id(self) -> int:
-        async with self._taking_ids:
-            fresh = next(self._ids, None)
-            if fresh is None:
+        async with self._producer_ids_lock:
+            producer_id = next(self._reserved_producer_ids, None)
+            if producer_id is None:
                 catalog = self._node.catalog_shard
                 block = AllocateProducerIds(PRODUCER_ID_BLOCK_SIZE)
-                while (first := await catalog.propose(block)) < FIRST_PRODUCER_ID_MIN:
+                first = await catalog.propose(block)
+                while first < FIRST_PRODUCER_ID_MIN:
+                    # Advance the catalog's counter to a random start.
                     skipped = self._node.random.integer(FIRST_PRODUCER_ID_MIN, FIRST_PRODUCER_ID_MAX)
                     await catalog.propose(AllocateProducerIds(skipped))
-                self._ids = iter(range(first, first + PRODUCER_ID_BLOCK_SIZE))
-                fresh = next(self._ids)
-            return fresh
+                    first = await catalog.propose(block)
+                self._reserved_producer_ids = iter(range(first, first + PRODUCER_ID_BLOCK_SIZE))
+                producer_id = next(self._reserved_producer_ids)
+            return producer_id
 
     async def init_producer(
         self, name: str | None, timeout_ms: int, expected: ProducerEpoch | None
@@ -128,11 +127,11 @@ class TransactionCoordinator:
         fresh_id = await self._new_producer_id()
         now_ms = self._node.now_ms()
         command = InitProducer(name, timeout_ms, fresh_id, now_ms, expected)
-        answer = await self._propose_decision(name, command)
-        if answer.error is ErrorCode.CONCURRENT_TRANSACTIONS:
+        result = await self._propose_decision(name, command)
+        if result.error is ErrorCode.CONCURRENT_TRANSACTIONS:
             await self._wait_for_completion(name)
-            answer = await self._propose_decision(name, command)
-        return answer
+            result = await self._propose_decision(name, command)
+        return result
 
     async def add_partitions(
         self, name: str, producer: ProducerEpoch, partitions: Mapping[PartitionKey, int]
@@ -142,7 +141,8 @@ class TransactionCoordinator:
         now_ms = self._node.now_ms()
         if transaction is None:
             return TransactionCommandResult(ErrorCode.CONCURRENT_TRANSACTIONS)
-        if (record := self.get_state(name)) is None or record.producer.id != producer.id:
+        record = self.get_state(name)
+        if record is None or record.producer.id != producer.id:
             # A partition that remembers the producer would reject the transaction's number with a retriable error.
             return TransactionCommandResult(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
         # Open it in the partitions first. Otherwise it could end in between and be reopened there forever.
@@ -173,12 +173,12 @@ class TransactionCoordinator:
     ) -> TransactionCommandResult:
         """Commits or aborts a transaction and waits for completion. `next_epoch` bumps the producer's epoch."""
         fresh_id = await self._new_producer_id() if next_epoch else None
-        answer = await self._propose_decision(
+        result = await self._propose_decision(
             name, DecideTransaction(name, producer, committed, fresh_id, self._node.now_ms())
         )
-        if answer.error is ErrorCode.NONE:
+        if result.error is ErrorCode.NONE:
             await self._wait_for_completion(name)
-        return answer
+        return result
 
     def get_state(self, name: str) -> TransactionalIdState | None:
         """Returns the locally applied state of a transactional ID, or None."""
@@ -196,13 +196,13 @@ class TransactionCoordinator:
     def unfinished_transactions(self) -> list[UnfinishedTransaction]:
         """Returns the unfinished transactions that this broker coordinates, oldest first."""
         now_ms = self._node.now_ms()
-        found = [
-            UnfinishedTransaction(name, now_ms - started_ms, shard.transactions.ids[name])
-            for shard in self._node.shards
-            if shard.is_active_leader
-            for name, started_ms in shard.transactions.unfinished.items()
-        ]
-        return sorted(found, key=lambda each: -each.age_ms)
+        transactions = []
+        for shard in self._node.shards:
+            if not shard.is_active_leader:
+                continue
+            for name, started_ms in shard.transactions.unfinished.items():
+                transactions.append(UnfinishedTransaction(name, now_ms - started_ms, shard.transactions.ids[name]))
+        return sorted(transactions, key=lambda transaction: -transaction.age_ms)
 
     def complete_due_transactions(self) -> None:
         """Starts ending the timed-out and prepared transactions in the shards that this broker leads.
@@ -210,12 +210,14 @@ class TransactionCoordinator:
         Timeouts count from when this broker first saw a transaction, because the previous leader's clock may differ.
         """
         now_s = self._node.clock.monotonic_s()
-        before = self._first_seen_s
+        previously_seen_s = self._first_seen_s
         self._first_seen_s = {}
         for name, _, record in self.unfinished_transactions():
             key = name, record.transaction
-            since_s = self._first_seen_s[key] = before.get(key, now_s)
-            if record.is_prepared or (now_s - since_s) * 1000 >= record.timeout_ms:
+            first_seen_s = previously_seen_s.get(key, now_s)
+            self._first_seen_s[key] = first_seen_s
+            elapsed_ms = (now_s - first_seen_s) * 1000
+            if record.is_prepared or elapsed_ms >= record.timeout_ms:
                 self._ensure_completion_task(name, record)
 
     async def _current_transaction_number(self, name: str) -> int | None:
@@ -233,18 +235,21 @@ class TransactionCoordinator:
 
     def _ensure_completion_task(self, name: str, record: TransactionalIdState) -> asyncio.Task[None]:
         key = name, record.transaction
-        task = self._endings.get(key)
+        task = self._completion_tasks.get(key)
         if task is None:
-            task = self._endings[key] = self._scope.spawn(
-                run_job("transaction completion", partial(self._complete_transaction, *key), name), name=f"end {name}"
-            )
-            task.add_done_callback(lambda _: self._endings.pop(key))
+            complete = partial(self._complete_transaction, name, record.transaction)
+            task = self._scope.spawn(run_job("transaction completion", complete, name), name=f"end {name}")
+            self._completion_tasks[key] = task
+            task.add_done_callback(lambda _: self._completion_tasks.pop(key))
         return task
 
     async def _complete_transaction(self, name: str, transaction: int) -> None:
         """Aborts the transaction if it is undecided, then writes its markers and completes it."""
         shard = self._node.shard_for_key(name)
-        while (record := self.get_state(name)) is not None and record.transaction == transaction:
+        while True:
+            record = self.get_state(name)
+            if record is None or record.transaction != transaction:
+                return
             try:
                 if record.status is TransactionStatus.ONGOING:
                     error = await self._propose_decision(name, AbortTransaction(name, transaction, self._node.now_ms()))
@@ -266,16 +271,15 @@ class TransactionCoordinator:
         """Writes the transaction's commit or abort markers, and resolves its pending offsets. Idempotent."""
         assert record.marker is not None
         is_committed = record.status is TransactionStatus.PREPARE_COMMIT
-        ending = *record.marker, record.transaction, is_committed
+        outcome = record.marker.id, record.marker.epoch, record.transaction, is_committed
         now_ms = self._node.now_ms()
-        groups = dict.fromkeys(self._node.shard_for_key(group) for group in record.groups)
-        await asyncio.gather(
-            *(
-                self._node.shards[shard].propose(EndTransaction(*ending, partitions, coordinator_epoch, now_ms))
-                for shard, partitions in _group_by_shard(record.partitions).items()
-            ),
-            *(shard.propose(EndTxnOffsets(*ending)) for shard in groups),
-        )
+        group_shards = dict.fromkeys(self._node.shard_for_key(group) for group in record.groups)
+        marker_writes = [
+            self._node.shards[shard].propose(EndTransaction(*outcome, partitions, coordinator_epoch, now_ms))
+            for shard, partitions in _group_by_shard(record.partitions).items()
+        ]
+        offset_writes = [shard.propose(EndTxnOffsets(*outcome)) for shard in group_shards]
+        await asyncio.gather(*marker_writes, *offset_writes)
 
     async def _expire_unused_ids(self) -> None:
         unused_since_ms = self._node.retention_now_ms() - ID_UNUSED_MS_MAX

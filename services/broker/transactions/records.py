@@ -121,15 +121,15 @@ class InitProducer(TransactionsCommand[TransactionCommandResult], tag="InitProdu
             record = TransactionalIdState(ProducerEpoch(self.fresh_id, 0), self.timeout_ms, self.now_ms)
             state.ids[self.transactional_id] = record
             return TransactionCommandResult(ErrorCode.NONE, record.producer)
-        is_repeated = self.expected is not None and self.expected == record.previous
-        if self.expected not in (None, record.producer) and not is_repeated:
+        is_retry = self.expected is not None and self.expected == record.previous
+        if self.expected not in (None, record.producer) and not is_retry:
             return TransactionCommandResult(ErrorCode.PRODUCER_FENCED)
         if record.status is TransactionStatus.ONGOING:
             _abort(record, self.now_ms)
             record.previous = self.expected
         if record.is_prepared:
             return TransactionCommandResult(ErrorCode.CONCURRENT_TRANSACTIONS)
-        if not is_repeated or record.producer.epoch > CLIENT_EPOCH_MAX:
+        if not is_retry or record.producer.epoch > CLIENT_EPOCH_MAX:
             record.previous = self.expected
             record.producer = _next_epoch(record.producer, self.fresh_id)
             record.status = TransactionStatus.EMPTY
@@ -193,6 +193,7 @@ class DecideTransaction(TransactionsCommand[TransactionCommandResult], tag="Deci
         if record is None:
             return TransactionCommandResult(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
         is_current = self.producer == record.producer
+        is_before_bump = self.producer == record.previous and record.status is not TransactionStatus.EMPTY
         if is_current and record.status is TransactionStatus.ONGOING:
             record.marker = self.producer
             if self.fresh_id is not None:
@@ -209,8 +210,10 @@ class DecideTransaction(TransactionsCommand[TransactionCommandResult], tag="Deci
             self._bump_epoch(record, self.fresh_id)
             record.status = TransactionStatus.COMPLETE_ABORT
             record.updated_ms = self.now_ms
-        elif is_current or (self.producer == record.previous and record.status is not TransactionStatus.EMPTY):
-            if record.status not in (_COMMIT if self.committed else _ABORT):
+        elif is_current or is_before_bump:
+            # The request is a retry, so it must match the recorded outcome.
+            matching_statuses = _COMMIT if self.committed else _ABORT
+            if record.status not in matching_statuses:
                 return TransactionCommandResult(ErrorCode.INVALID_TXN_STATE)
         else:
             return TransactionCommandResult(check_producer(record, self.producer))

@@ -16,6 +16,8 @@ HEADER = struct.Struct(">qiibIhiqqqhii")
 HEADER_BYTES = HEADER.size
 LENGTH_OFFSET = 12
 """The number of leading bytes of a record batch that its length field does not count."""
+_CRC_OFFSET = 17
+_MAX_TIMESTAMP_OFFSET = 35
 CRC_START = 21
 """The byte offset of a record batch's attributes field, where the checksummed range starts."""
 BATCH_PREFIX_BYTES = 16
@@ -102,7 +104,8 @@ def parse_produced_batch(data: memoryview) -> tuple[BatchHeader, bytes]:
 def verified_record_bytes(data: Buffer, header: BatchHeader) -> bytes:
     """Verifies a batch's checksum and returns its possibly compressed records. Raises ChecksumMismatch."""
     records = bytes(data[HEADER_BYTES:])
-    if google_crc32c.extend(google_crc32c.value(bytes(data[CRC_START:HEADER_BYTES])), records) != header.crc:
+    header_checksum = google_crc32c.value(bytes(data[CRC_START:HEADER_BYTES]))
+    if google_crc32c.extend(header_checksum, records) != header.crc:
         raise ChecksumMismatch("the checksum is wrong")
     return records
 
@@ -120,8 +123,9 @@ def with_max_timestamp(data: memoryview, attributes: int, max_timestamp_ms: int)
     """
     copy = bytearray(data)
     struct.pack_into(">h", copy, CRC_START, attributes)
-    _MAX_TIMESTAMP.pack_into(copy, 35, max_timestamp_ms)
-    struct.pack_into(">I", copy, 17, google_crc32c.value(bytes(memoryview(copy)[CRC_START:])))
+    _MAX_TIMESTAMP.pack_into(copy, _MAX_TIMESTAMP_OFFSET, max_timestamp_ms)
+    checksum = google_crc32c.value(bytes(memoryview(copy)[CRC_START:]))
+    struct.pack_into(">I", copy, _CRC_OFFSET, checksum)
     return bytes(copy)
 
 

@@ -82,31 +82,34 @@ class KafkaClient:
                 connection = self._connections.get(address)
                 if connection is None:
                     connection = self._connections[address] = await BrokerConnection.open(self.net, address)
-                answer = await connection.call(request)
+                response = await connection.call(request)
         except (OSError, TimeoutError) as error:
-            if (lost := self._connections.pop(address, None)) is not None:
-                lost.close()
-            raise NoResponseError(f"{address}: {str(error) or f'no response within {within_s:g} s'}") from error
+            failed_connection = self._connections.pop(address, None)
+            if failed_connection is not None:
+                failed_connection.close()
+            reason = str(error) or f"no response within {within_s:g} s"
+            raise NoResponseError(f"{address}: {reason}") from error
         self._has_received_response = True
-        return answer
+        return response
 
     async def topic_metadata(self, names: Iterable[str] | None = None) -> list[MetadataResponse.Topic]:
         """Returns metadata for the named topics, or for all. Raises NoResponseError, and BrokerResponseError for a
         missing topic.
         """
-        asked = None if names is None else [MetadataRequest.Topic(name=name) for name in names]
-        found = await self.call(MetadataRequest(asked, allow_auto_topic_creation=False))
-        self.brokers = {each.node_id: f"{each.host}:{each.port}" for each in found.brokers}
-        for topic in found.topics:
+        topics = None if names is None else [MetadataRequest.Topic(name=name) for name in names]
+        response = await self.call(MetadataRequest(topics, allow_auto_topic_creation=False))
+        self.brokers = {broker.node_id: f"{broker.host}:{broker.port}" for broker in response.brokers}
+        for topic in response.topics:
             self.raise_for_error(topic.error_code, topic.name)
-        return found.topics
+        return response.topics
 
     async def find_coordinator(self, name: str) -> int:
         """Returns the coordinator of a group or transactional ID. Raises NoResponseError and BrokerResponseError."""
-        (found,) = (await self.call(FindCoordinatorRequest(coordinator_keys=[name]))).coordinators
-        self.raise_for_error(found.error_code, found.error_message)
-        self.brokers[found.node_id] = f"{found.host}:{found.port}"
-        return found.node_id
+        response = await self.call(FindCoordinatorRequest(coordinator_keys=[name]))
+        (coordinator,) = response.coordinators
+        self.raise_for_error(coordinator.error_code, coordinator.error_message)
+        self.brokers[coordinator.node_id] = f"{coordinator.host}:{coordinator.port}"
+        return coordinator.node_id
 
     def raise_for_error(self, code: int, message: str | None = None) -> None:
         """Raises BrokerResponseError for a non-zero error code."""
@@ -125,9 +128,12 @@ class BrokerConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._received = bytearray()
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
+        """The futures of pending responses, by correlation ID."""
         self._client_id = CLIENT_ID.encode()
-        self._last = 0
-        self._lost: Exception | None = None
+        self._correlation_id = 0
+        """The correlation ID of the last request."""
+        self._close_reason: Exception | None = None
+        """The reason why the connection closed, or None until it closes."""
 
     @staticmethod
     async def open(net: Net, address: str) -> "BrokerConnection":
@@ -147,7 +153,7 @@ class BrokerConnection(asyncio.Protocol):
     async def log_in(self, name: str, password: str) -> None:
         """Logs in with SASL PLAIN, unless the broker has no users. Raises ConnectionError and BrokerResponseError."""
         versions = await self.call(ApiVersionsRequest())
-        if any(each.api_key == SaslHandshakeRequest.api.key for each in versions.api_keys):
+        if any(api.api_key == SaslHandshakeRequest.api.key for api in versions.api_keys):
             await self.call(SaslHandshakeRequest("PLAIN"))
             response = await self.call(SaslAuthenticateRequest(f"\0{name}\0{password}".encode()))
             if response.error_code:
@@ -155,19 +161,23 @@ class BrokerConnection(asyncio.Protocol):
 
     async def call(self, request: KafkaRequest[MessageT]) -> MessageT:
         """Sends a request and returns its response. Raises ConnectionError, in which case the outcome is unknown."""
-        if self._transport is None or self._lost is not None:
-            raise ConnectionError("the connection to the broker is lost") from self._lost
+        if self._transport is None or self._close_reason is not None:
+            raise ConnectionError("the connection to the broker is lost") from self._close_reason
         api = request.api
-        version = api.spoken or api.versions[1]
+        _, highest_version = api.versions
+        version = api.spoken or highest_version
         is_flexible = version >= api.flexible
-        self._last += 1
+        self._correlation_id += 1
         writer = MessageWriter()
-        writer.tail += _HEADER.pack(api.key, version, self._last) + _INT16.pack(len(self._client_id)) + self._client_id
+        writer.tail += _HEADER.pack(api.key, version, self._correlation_id)
+        writer.tail += _INT16.pack(len(self._client_id)) + self._client_id
         if is_flexible:
             writer.tail += b"\0"  # A flexible header ends with the number of its tagged fields.
         parts = encode(request, version, writer)
-        self._transport.writelines([_SIZE.pack(sum(map(len, parts))), *parts])
-        future = self._waiting[self._last] = asyncio.get_running_loop().create_future()
+        frame_bytes = sum(map(len, parts))
+        self._transport.writelines([_SIZE.pack(frame_bytes), *parts])
+        future = asyncio.get_running_loop().create_future()
+        self._waiting[self._correlation_id] = future
         data = memoryview(await future)
         header_bytes = 5 if is_flexible else 4  # The correlation ID, and the number of tagged fields.
         return cast("MessageT", decode(request.response, data[header_bytes:], version))
@@ -181,10 +191,10 @@ class BrokerConnection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._lost = exc or ConnectionResetError("the broker closed the connection")
+        self._close_reason = exc or ConnectionResetError("the broker closed the connection")
         for future in self._waiting.values():
             if not future.done():
-                future.set_exception(ConnectionError(str(self._lost)))
+                future.set_exception(ConnectionError(str(self._close_reason)))
         self._waiting.clear()
 
     def data_received(self, data: bytes) -> None:
@@ -195,6 +205,7 @@ class BrokerConnection(asyncio.Protocol):
                 return
             frame = bytes(self._received[_SIZE.size : _SIZE.size + size])
             del self._received[: _SIZE.size + size]
-            future = self._waiting.pop(_SIZE.unpack_from(frame)[0], None)
+            (correlation_id,) = _SIZE.unpack_from(frame)
+            future = self._waiting.pop(correlation_id, None)
             if future is not None and not future.done():
                 future.set_result(frame)

@@ -181,9 +181,9 @@ def field_types_for_version(kind: type[KafkaMessage], version: int) -> dict[str,
     """Returns the types of the fields that are present in a version, by name."""
     fields = {}
     for field in structs.fields(kind):
-        notes = getattr(field.type, "__metadata__", ())
+        annotations = getattr(field.type, "__metadata__", ())
         first = kind.api.throttled if field.name == "throttle_time_ms" else 0
-        versions = next((note for note in notes if isinstance(note, Versions)), Versions(first))
+        versions = next((annotation for annotation in annotations if isinstance(annotation, Versions)), Versions(first))
         if versions.first <= version <= versions.last:
             fields[field.name] = field.type
     return fields
@@ -205,9 +205,9 @@ class _WireType(NamedTuple):
 
 def _wire_type(hint: object) -> _WireType:
     """Returns the wire representation of a type hint. Raises TypeError if the protocol has no such type."""
-    notes = getattr(hint, "__metadata__", ())
-    fixed = next((note.format for note in notes if isinstance(note, FixedSizeFormat)), None)
-    if notes:
+    annotations = getattr(hint, "__metadata__", ())
+    fixed = next((annotation.format for annotation in annotations if isinstance(annotation, FixedSizeFormat)), None)
+    if annotations:
         hint = get_args(hint)[0]
     if fixed is not None or hint is bool:
         return _WireType(fixed or "?", None, None, False)
@@ -217,7 +217,7 @@ def _wire_type(hint: object) -> _WireType:
         return _WireType(None, _BUFFER_LIST, None, True)
     is_nullable = get_origin(hint) in (Union, UnionType)
     if is_nullable:
-        (hint,) = (each for each in get_args(hint) if each is not NoneType)
+        (hint,) = (member for member in get_args(hint) if member is not NoneType)
     if get_origin(hint) is list:
         return _WireType(None, list, get_args(hint)[0], is_nullable)
     if hint is str:
@@ -230,17 +230,22 @@ def _wire_type(hint: object) -> _WireType:
 
 def array_element_type(hint: object) -> type[KafkaMessage] | None:
     """Returns the class of the structures in a field of this type, or None unless it is an array of structures."""
-    shape = _wire_type(hint)
-    return shape.element if shape.base is list and _wire_type(shape.element).base is KafkaMessage else None
+    wire_type = _wire_type(hint)
+    if wire_type.base is not list:
+        return None
+    is_structure = _wire_type(wire_type.element).base is KafkaMessage
+    return wire_type.element if is_structure else None
 
 
 class _SourceBuilder:
+    """Builds the source of one codec function, and the global names that the source uses."""
+
     def __init__(self, head: str, kind: type[KafkaMessage], version: int) -> None:
         self.version = version
         self.is_flexible = version >= kind.api.flexible
         self._lines = [head]
         self._depth = 1
-        self._names = 0
+        self._variable_count = 0
         self._constants: dict[str, object] = {
             "numbers": _array_struct,
             "read_varint": _read_varint,
@@ -259,8 +264,8 @@ class _SourceBuilder:
         self._depth -= 1
 
     def new_variable(self) -> str:
-        self._names += 1
-        return f"v{self._names}"
+        self._variable_count += 1
+        return f"v{self._variable_count}"
 
     def add_constant(self, value: object) -> str:
         name = f"c{len(self._constants)}"
@@ -278,10 +283,14 @@ def _group_fields_by_format(kind: type[KafkaMessage], version: int) -> Iterator[
     """
 
     def format_of(field: tuple[str, object]) -> str:
-        return _wire_type(field[1]).format or ""
+        _, hint = field
+        return _wire_type(hint).format or ""
 
-    for _, row in groupby(field_types_for_version(kind, version).items(), lambda field: bool(format_of(field))):
-        fields = list(row)
+    def is_fixed_size(field: tuple[str, object]) -> bool:
+        return bool(format_of(field))
+
+    for _, run in groupby(field_types_for_version(kind, version).items(), is_fixed_size):
+        fields = list(run)
         yield "".join(map(format_of, fields)), fields
 
 
@@ -290,42 +299,48 @@ def _compile_decoder(kind: type[KafkaMessage], version: int) -> Callable[[memory
     """Generates the decoder, which returns a message and the position of its end."""
     source = _SourceBuilder("def function(data, elements_max):", kind, version)
     source.add("position = elements = 0")
-    source.add(f"return {_emit_read_message(source, kind)}, position")
+    message = _emit_read_message(source, kind)
+    source.add(f"return {message}, position")
     return cast("Callable[[memoryview, int], tuple[object, int]]", source.compile())
 
 
 def _emit_read(source: _SourceBuilder, hint: object) -> str:
     """Emits code that decodes a value, and returns the expression for the result."""
-    shape = _wire_type(hint)
-    if shape.format is not None:
-        return _emit_read_numbers(source, shape.format, 1)[0]
-    if shape.base is KafkaMessage:
-        if not shape.is_nullable:
-            return _emit_read_message(source, shape.element)
+    wire_type = _wire_type(hint)
+    if wire_type.format is not None:
+        return _emit_read_numbers(source, wire_type.format, 1)[0]
+    if wire_type.base is KafkaMessage:
+        if not wire_type.is_nullable:
+            return _emit_read_message(source, wire_type.element)
+        # A nullable structure starts with a signed byte that is negative for null.
         value = source.new_variable()
         source.add(f"{value} = None", "position += 1")
         with source.block("if data[position - 1] < 0x80:"):
-            source.add(f"{value} = {_emit_read_message(source, shape.element)}")
+            message = _emit_read_message(source, wire_type.element)
+            source.add(f"{value} = {message}")
         return value
     length = source.new_variable()
     value = source.new_variable()
     if source.is_flexible:
+        # A compact length is a varint of the length plus one. The one-byte case is decoded inline.
         source.add(f"{length} = data[position] - 1", "position += 1")
         with source.block(f"if {length} >= 0x7F:"):
             source.add(f"{length}, position = read_varint(data, position - 1)", f"{length} -= 1")
     else:
-        source.add(f"{length} = {_emit_read_numbers(source, 'h' if shape.base is str else 'i', 1)[0]}")
+        length_format = "h" if wire_type.base is str else "i"
+        (decoded_length,) = _emit_read_numbers(source, length_format, 1)
+        source.add(f"{length} = {decoded_length}")
     with source.block(f"if {length} < 0:"):
-        null = "[]" if shape.base is _BUFFER_LIST else "None"
-        source.add(f"{value} = {null}" if shape.is_nullable else "refuse('null where a value must be')")
+        null = "[]" if wire_type.base is _BUFFER_LIST else "None"
+        source.add(f"{value} = {null}" if wire_type.is_nullable else "refuse('null where a value must be')")
     with source.block("else:"):
-        if shape.base is list:
-            _emit_read_array(source, shape.element, length, value)
+        if wire_type.base is list:
+            _emit_read_array(source, wire_type.element, length, value)
         else:
             view = f"data[position : position + {length}]"
-            if shape.base is str:
+            if wire_type.base is str:
                 view = f"str({view}, 'utf-8')"
-            source.add(f"{value} = [{view}]" if shape.base is _BUFFER_LIST else f"{value} = {view}")
+            source.add(f"{value} = [{view}]" if wire_type.base is _BUFFER_LIST else f"{value} = {view}")
             source.add(f"position += {length}")
     return value
 
@@ -334,7 +349,8 @@ def _emit_read_numbers(source: _SourceBuilder, formats: str, count: int) -> list
     """Emits code that decodes consecutive fixed-size fields, and returns their variable names."""
     layout = struct.Struct(">" + formats)
     names = [source.new_variable() for _ in range(count)]
-    source.add(f"{', '.join(names)}, = {source.add_constant(layout.unpack_from)}(data, position)")
+    unpack = source.add_constant(layout.unpack_from)
+    source.add(f"{', '.join(names)}, = {unpack}(data, position)")
     source.add(f"position += {layout.size}")
     return names
 
@@ -346,35 +362,41 @@ def _emit_count_elements(source: _SourceBuilder, count: str) -> None:
 
 
 def _emit_read_array(source: _SourceBuilder, element: object, length: str, value: str) -> None:
-    number = _wire_type(element).format
-    is_weighted = number is None or element == PartitionIndex
+    number_format = _wire_type(element).format
+    is_weighted = number_format is None or element == PartitionIndex
     with source.block(f"if {length} > len(data) - position:"):
         source.add(f"refuse(f'an array of {{{length}}} elements')")
     _emit_count_elements(source, f"{length} * {ELEMENT_WEIGHT}" if is_weighted else length)
-    if number is not None and len(number) == 1:
+    if number_format is not None and len(number_format) == 1:
         layout = source.new_variable()
-        source.add(f"{layout} = numbers({number!r}, {length})")
+        source.add(f"{layout} = numbers({number_format!r}, {length})")
         source.add(f"{value} = list({layout}.unpack_from(data, position))", f"position += {layout}.size")
         return
     source.add(f"{value} = []")
     with source.block(f"for _ in range({length}):"):
-        source.add(f"{value}.append({_emit_read(source, element)})")
+        decoded = _emit_read(source, element)
+        source.add(f"{value}.append({decoded})")
 
 
 def _emit_read_message(source: _SourceBuilder, kind: type[KafkaMessage]) -> str:
+    """Emits code that decodes the fields of a structure, and returns the expression that constructs it."""
     values: dict[str, str] = {}
-    for formats, row in _group_fields_by_format(kind, source.version):
-        read = (
-            _emit_read_numbers(source, formats, len(row)) if formats else [_emit_read(source, hint) for _, hint in row]
-        )
-        values.update(zip((name for name, _ in row), read, strict=True))
+    for formats, fields in _group_fields_by_format(kind, source.version):
+        if formats:
+            expressions = _emit_read_numbers(source, formats, len(fields))
+        else:
+            expressions = [_emit_read(source, hint) for _, hint in fields]
+        names = [name for name, _ in fields]
+        values.update(zip(names, expressions, strict=True))
     if source.is_flexible:
         _emit_skip_tagged_fields(source)
     kind = get_origin(kind) or kind
     # After a field that is absent in this version, arguments are passed by keyword.
-    places = zip(values.items(), kind.__struct_fields__, strict=False)
-    given = [value if name == place else f"{name}={value}" for (name, value), place in places]
-    return f"{source.add_constant(kind)}({', '.join(given)})"
+    arguments = []
+    for (name, value), declared_name in zip(values.items(), kind.__struct_fields__, strict=False):
+        arguments.append(value if name == declared_name else f"{name}={value}")
+    constructor = source.add_constant(kind)
+    return f"{constructor}({', '.join(arguments)})"
 
 
 def _emit_skip_tagged_fields(source: _SourceBuilder) -> None:
@@ -398,42 +420,47 @@ def _compile_encoder(kind: type[KafkaMessage], version: int) -> Callable[[Messag
 
 
 def _emit_write(source: _SourceBuilder, hint: object, value: str) -> None:
-    shape = _wire_type(hint)
-    if shape.format is not None:
-        _emit_write_numbers(source, shape.format, [value])
+    """Emits code that encodes the expression `value`."""
+    wire_type = _wire_type(hint)
+    if wire_type.format is not None:
+        _emit_write_numbers(source, wire_type.format, [value])
         return
-    if shape.base is KafkaMessage:
-        if not shape.is_nullable:
-            _emit_write_message(source, shape.element, value)
+    if wire_type.base is KafkaMessage:
+        if not wire_type.is_nullable:
+            _emit_write_message(source, wire_type.element, value)
             return
         with source.block(f"if {value} is None:"):
             source.add("tail.append(0xFF)")
         with source.block("else:"):
             source.add("tail.append(1)")
-            _emit_write_message(source, shape.element, value)
+            _emit_write_message(source, wire_type.element, value)
         return
     length = source.new_variable()
     with source.block(f"if {value} is None:"):
-        _emit_write_length(source, shape, "-1")
+        _emit_write_length(source, wire_type, "-1")
     with source.block("else:"):
-        if shape.base is str:
+        if wire_type.base is str:
             text = source.new_variable()
             source.add(f"{text} = {value}.encode()")
             value = text
-        source.add(f"{length} = {f'sum(map(len, {value}))' if shape.base is _BUFFER_LIST else f'len({value})'}")
-        _emit_write_length(source, shape, length)
-        if shape.base is str:
-            source.add(f"tail += {value}")
-        elif shape.base is list:
-            _emit_write_array(source, shape.element, length, value)
+        if wire_type.base is _BUFFER_LIST:
+            source.add(f"{length} = sum(map(len, {value}))")
         else:
-            source.add(f"for part in {value if shape.base is _BUFFER_LIST else f'({value},)'}: writer.put(part)")
+            source.add(f"{length} = len({value})")
+        _emit_write_length(source, wire_type, length)
+        if wire_type.base is str:
+            source.add(f"tail += {value}")
+        elif wire_type.base is list:
+            _emit_write_array(source, wire_type.element, length, value)
+        else:
+            buffers = value if wire_type.base is _BUFFER_LIST else f"({value},)"
+            source.add(f"for part in {buffers}: writer.put(part)")
             source.add("tail = writer.tail")
 
 
-def _emit_write_length(source: _SourceBuilder, shape: _WireType, length: str) -> None:
+def _emit_write_length(source: _SourceBuilder, wire_type: _WireType, length: str) -> None:
     if not source.is_flexible:
-        _emit_write_numbers(source, "h" if shape.base is str else "i", [length])
+        _emit_write_numbers(source, "h" if wire_type.base is str else "i", [length])
         return
     with source.block(f"if {length} < 0x7F:"):
         source.add(f"tail.append({length} + 1)")
@@ -442,27 +469,28 @@ def _emit_write_length(source: _SourceBuilder, shape: _WireType, length: str) ->
 
 
 def _emit_write_numbers(source: _SourceBuilder, formats: str, values: list[str]) -> None:
-    source.add(f"tail += {source.add_constant(struct.Struct('>' + formats).pack)}({', '.join(values)})")
+    pack = source.add_constant(struct.Struct(">" + formats).pack)
+    source.add(f"tail += {pack}({', '.join(values)})")
 
 
 def _emit_write_array(source: _SourceBuilder, element: object, length: str, value: str) -> None:
-    number = _wire_type(element).format
-    if number is not None and len(number) == 1:
-        source.add(f"tail += numbers({number!r}, {length}).pack(*{value})")
+    number_format = _wire_type(element).format
+    if number_format is not None and len(number_format) == 1:
+        source.add(f"tail += numbers({number_format!r}, {length}).pack(*{value})")
         return
-    each = source.new_variable()
-    with source.block(f"for {each} in {value}:"):
-        _emit_write(source, element, each)
+    element_variable = source.new_variable()
+    with source.block(f"for {element_variable} in {value}:"):
+        _emit_write(source, element, element_variable)
 
 
 def _emit_write_message(source: _SourceBuilder, kind: type[KafkaMessage], value: str) -> None:
-    for formats, row in _group_fields_by_format(kind, source.version):
+    for formats, fields in _group_fields_by_format(kind, source.version):
         if formats:
-            _emit_write_numbers(source, formats, [f"{value}.{name}" for name, _ in row])
+            _emit_write_numbers(source, formats, [f"{value}.{name}" for name, _ in fields])
             continue
-        for name, hint in row:
+        for name, hint in fields:
             part = source.new_variable()
             source.add(f"{part} = {value}.{name}")
             _emit_write(source, hint, part)
     if source.is_flexible:
-        source.add("tail.append(0)")
+        source.add("tail.append(0)")  # The number of tagged fields.

@@ -98,7 +98,9 @@ def decode_selected_records(
     payload = decompress(header.compression, verified_record_bytes(data, header), DECOMPRESSED_BYTES_MAX)
     # A record's position in the batch follows from its offset, unless compaction has removed records.
     is_dense = header.record_count == header.last_offset_delta + 1
-    skipped = min(max(0, first_offset - header.base_offset), header.record_count) if is_dense else 0
+    skipped = 0
+    if is_dense:
+        skipped = min(max(0, first_offset - header.base_offset), header.record_count)
     for span in iter_record_spans(payload, header, skipped):
         offset = header.base_offset + span.offset_delta
         if offset in offsets:
@@ -150,7 +152,10 @@ def build_transaction_marker(
     producer_id: int, producer_epoch: int, committed: bool, coordinator_epoch: int, now_ms: int
 ) -> bytes:
     """Returns a transaction marker batch: https://kafka.apache.org/documentation/#controlbatch."""
-    record = KafkaRecord(struct.pack(">hh", 0, committed), struct.pack(">hi", 0, coordinator_epoch), now_ms)
+    version = 0
+    key = struct.pack(">hh", version, committed)
+    value = struct.pack(">hi", version, coordinator_epoch)
+    record = KafkaRecord(key, value, now_ms)
     return encode_batch(
         [record], producer_id=producer_id, producer_epoch=producer_epoch, is_transactional=True, is_control=True
     )
@@ -160,7 +165,8 @@ def build_batch(header: BatchHeader, payload: bytes) -> bytes:
     """Compresses `payload` and returns a batch with `header`, setting its length and checksum."""
     body = compress(header.compression, payload)
     header = header._replace(length=HEADER_BYTES - LENGTH_OFFSET + len(body))
-    checksum = google_crc32c.extend(google_crc32c.value(HEADER.pack(*header)[CRC_START:]), body)
+    header_checksum = google_crc32c.value(HEADER.pack(*header)[CRC_START:])
+    checksum = google_crc32c.extend(header_checksum, body)
     return HEADER.pack(*header._replace(crc=checksum)) + body
 
 
@@ -242,25 +248,25 @@ def _encode_record(record: KafkaRecord, timestamp_delta: int, offset_delta: int)
 
 def skip_records(payload: bytes, position: int, count: int) -> int:
     """Returns the position after `count` records, reading only their lengths. Raises MalformedMessage."""
-    lengths = 0
+    length_bits = 0  # The bitwise OR of all zigzag lengths. Its lowest bit is set if any length is negative.
     try:
         for _ in repeat(None, count):
             # The zigzag length usually takes one or two bytes, so decode it inline.
-            twice = payload[position]
-            if twice < 0x80:
+            zigzag_length = payload[position]
+            if zigzag_length < 0x80:
                 position += 1
             elif (byte := payload[position + 1]) < 0x80:
-                twice += (byte << 7) - 0x80
+                zigzag_length += (byte << 7) - 0x80
                 position += 2
             else:
                 length, position = _decode_varint(payload, position)
-                twice = 2 * length
-            if twice < ZIGZAG_LENGTH_MIN:
+                zigzag_length = 2 * length
+            if zigzag_length < ZIGZAG_LENGTH_MIN:
                 break
-            lengths |= twice
-            position += twice >> 1
+            length_bits |= zigzag_length
+            position += zigzag_length >> 1
         else:
-            if not lengths & 1:
+            if not length_bits & 1:
                 return position
     except IndexError as error:
         raise MalformedMessage(f"{len(payload)} bytes end before the last of the records") from error
@@ -273,31 +279,43 @@ def verify_produced_records(payload: bytes, position: int, first: int, count: in
     It also verifies their lengths and header counts, but does not decode them. Raises MalformedMessage.
     """
     try:
-        for expected in range(2 * first, 2 * (first + count), 2):
+        # The zigzag encoding of a non-negative number is twice that number.
+        for expected_zigzag_delta in range(2 * first, 2 * (first + count), 2):
             # The length and both deltas usually take one or two bytes, so decode them inline.
-            twice = payload[position]
-            if twice < 0x80:
+            zigzag_length = payload[position]
+            if zigzag_length < 0x80:
                 position += 1
             elif (byte := payload[position + 1]) < 0x80:
-                twice += (byte << 7) - 0x80
+                zigzag_length += (byte << 7) - 0x80
                 position += 2
             else:
                 length, position = _decode_varint(payload, position)
-                twice = 2 * length
-                if length > 2 * HEADERS_MAX and (headers := _count_headers(payload, position)) > HEADERS_MAX:
-                    raise MalformedMessage(f"{headers} headers in a record; the maximum is {HEADERS_MAX}")
-            if twice < ZIGZAG_LENGTH_MIN or twice & 1:
+                zigzag_length = 2 * length
+                if length > 2 * HEADERS_MAX:  # Each header takes at least two bytes.
+                    headers = _count_headers(payload, position)
+                    if headers > HEADERS_MAX:
+                        raise MalformedMessage(f"{headers} headers in a record; the maximum is {HEADERS_MAX}")
+            if zigzag_length < ZIGZAG_LENGTH_MIN or zigzag_length & 1:
                 raise MalformedMessage("a record of an impossible length")
+            # Skip the attributes byte and the timestamp delta to reach the offset delta.
             if payload[position + 1] < 0x80:
-                at = position + 2
+                delta_start = position + 2
+            elif payload[position + 2] < 0x80:
+                delta_start = position + 3
             else:
-                at = position + 3 if payload[position + 2] < 0x80 else _decode_varint(payload, position + 1)[1]
-            if (delta := payload[at]) >= 0x80:
-                byte = payload[at + 1]
-                delta = delta + (byte << 7) - 0x80 if byte < 0x80 else 2 * _decode_varint(payload, at)[0]
-            if delta != expected:
-                raise MalformedMessage(f"record {expected >> 1} has the offset delta {_decode_varint(payload, at)[0]}")
-            position += twice >> 1
+                _, delta_start = _decode_varint(payload, position + 1)
+            zigzag_delta = payload[delta_start]
+            if zigzag_delta >= 0x80:
+                byte = payload[delta_start + 1]
+                if byte < 0x80:
+                    zigzag_delta += (byte << 7) - 0x80
+                else:
+                    delta, _ = _decode_varint(payload, delta_start)
+                    zigzag_delta = 2 * delta
+            if zigzag_delta != expected_zigzag_delta:
+                delta, _ = _decode_varint(payload, delta_start)
+                raise MalformedMessage(f"record {expected_zigzag_delta >> 1} has the offset delta {delta}")
+            position += zigzag_length >> 1
     except IndexError as error:
         raise MalformedMessage(f"{len(payload)} bytes end before the last of the records") from error
     return position
@@ -353,7 +371,10 @@ def _encode_varint(value: int) -> bytes:
     if 0 <= value < 64:
         return _ONE_BYTE_VARINTS[value]
     if 0 <= value < 8192:
-        return (value >> 6 << 8 | value * 2 & 0x7F | 0x80).to_bytes(2, "little")
+        # The two-byte case: the low 7 bits of the zigzag value with the continuation bit, then the other bits.
+        first_byte = (value * 2 & 0x7F) | 0x80
+        second_byte = value >> 6
+        return (second_byte << 8 | first_byte).to_bytes(2, "little")
     value = value * 2 if value >= 0 else -value * 2 - 1
     encoded = bytearray()
     while value > 0x7F:
