@@ -115,7 +115,8 @@ class Channels:
         by_key = "K" in flags
         by_event = "E" in flags
         kinds = flags.replace("A", EVENT_KINDS)
-        if not (by_key or by_event) or not set(kinds) - {"K", "E"}:
+        selects_events = bool(set(kinds) - {"K", "E"})
+        if not (by_key or by_event) or not selects_events:
             return None
 
         def notify(database: Database, key: bytes, kind: str, event: str) -> None:
@@ -133,8 +134,9 @@ class Channels:
         if not subscribers:
             return 0
         for session in subscribers:
-            if event_key is None or not (
-                (self.is_applying_replicated_writes and session.is_in_cluster_mode) or session.is_key_hidden(event_key)
-            ):
-                session.push(message)
+            if event_key is not None:
+                is_notified_by_writer = self.is_applying_replicated_writes and session.is_in_cluster_mode
+                if is_notified_by_writer or session.is_key_hidden(event_key):
+                    continue
+            session.push(message)
         return len(subscribers)

@@ -22,6 +22,7 @@ class ClientLimits:
         self._session = session
         self._output = output
         self._over_soft_since_s: float | None = None
+        """The time since which unread output has been at or above the soft limit, or None if it is below."""
         self._active_s = session.since_s
         self._traffic_bytes = 0
         """The total bytes that the client had sent and received at its last observed activity (`_active_s`)."""
@@ -96,7 +97,11 @@ class ClientLimits:
 def evict_clients(node: NodeBase) -> None:
     """Closes the largest clients until the buffers of the rest fit into `maxmemory-clients`."""
     text = node.settings.get_text("maxmemory-clients")
-    limit_bytes = node.settings.get_int("maxmemory") * int(text[:-1]) // 100 if text.endswith(b"%") else int(text)
+    if text.endswith(b"%"):
+        percent = int(text[:-1])
+        limit_bytes = node.settings.get_int("maxmemory") * percent // 100
+    else:
+        limit_bytes = int(text)
     if limit_bytes <= 0:
         return
     sizes = {session: session.memory_bytes for session in node.sessions.values() if not session.is_no_evict}

@@ -5,6 +5,9 @@ key on another node gets a MOVED redirect. After READONLY, a client may read fro
 
 Clients are not notified when delegations change, so their list of masters may be out of date. Therefore only the
 primary lists and counts keys: a client that queries every master it knows sees each key once.
+
+`Keyspace.served_shards` has a flag for each shard that this node serves, or is None if the node serves all of them. The
+extra flag at index SHARDS covers the other databases, which only the primary serves.
 """
 
 from services.cache.command_shards import needs_all_keys
@@ -16,7 +19,7 @@ from services.cache.session import NodeBase, Session
 from services.cache.topology import ClusterView
 
 _SINGLE_KEY_COMMANDS = frozenset(
-    name for name, each in SIMPLE_COMMANDS.items() if each.keys == (1, 1, 1) and each.find_keys is None
+    name for name, command in SIMPLE_COMMANDS.items() if command.keys == (1, 1, 1) and command.find_keys is None
 )
 """Single-key commands, which need no slot check on a node that serves all slots."""
 _PRIMARY_ONLY = frozenset(
@@ -38,14 +41,18 @@ def is_served_here(node: NodeBase, session: Session, argv: Argv) -> bool:
     served = node.keyspace.served_shards
     assert command is not None
     assert session.cluster is not None
-    called = calls_of(session, command, argv)
+    calls = calls_of(session, command, argv)
     try:
-        slots = {slot_of(key) for each, call_argv in called for key in each.keys_of(call_argv)}
+        slots = {slot_of(key) for entry, call_argv in calls for key in entry.keys_of(call_argv)}
     except CommandError:
         return False
-    if len(slots) != 1:
-        return not slots
-    return served is None or bool(served[slots.pop() >> SHARD_BITS]) or _is_stale_read(node, session.cluster, called)
+    if not slots:
+        return True
+    if len(slots) > 1:
+        return False
+    if served is None or served[slots.pop() >> SHARD_BITS]:
+        return True
+    return _is_stale_read(node, session.cluster, calls)
 
 
 def run_in_cluster_mode(node: NodeBase, session: Session, argv: Argv) -> "Reply | BlockOnKeys":
@@ -53,7 +60,8 @@ def run_in_cluster_mode(node: NodeBase, session: Session, argv: Argv) -> "Reply 
     view = session.cluster
     served = node.keyspace.served_shards
     assert view is not None
-    if (request := session.request) is not None and request.awaits_slot and is_served_here(node, session, argv):
+    request = session.request
+    if request is not None and request.awaits_slot and is_served_here(node, session, argv):
         request.awaits_slot = False
         raise SlotArrived
     if argv[0] in _SINGLE_KEY_COMMANDS and served is None:
@@ -63,18 +71,18 @@ def run_in_cluster_mode(node: NodeBase, session: Session, argv: Argv) -> "Reply 
         return node.run_locally(session, argv)
     name = command.name
     queued = session.queued
-    called = calls_of(session, command, argv)
+    calls = calls_of(session, command, argv)
     try:
-        slots = {slot_of(key) for each, call_argv in called for key in each.keys_of(call_argv)}
+        slots = {slot_of(key) for entry, call_argv in calls for key in entry.keys_of(call_argv)}
         if len(slots) > 1:
             raise CommandError("CROSSSLOT Keys in request don't hash to the same slot")
-        wait = (
-            _redirect_if_not_served(node, view, slots.pop(), called)
-            if slots
-            else _forward_to_primary(node, session, command, argv)
-        )
-        if wait is None and (queued is None or name == "exec"):
-            wait = _revoke_shard_delegations(node, session, called)
+        if slots:
+            wait = _redirect_if_not_served(node, view, slots.pop(), calls)
+        else:
+            wait = _forward_to_primary(node, session, command, argv)
+        runs_now = queued is None or name == "exec"
+        if wait is None and runs_now:
+            wait = _revoke_shard_delegations(node, session, calls)
     except CommandError:
         session.is_transaction_aborted = queued is not None
         if name == "exec" and queued is not None:
@@ -89,7 +97,7 @@ def run_in_cluster_mode(node: NodeBase, session: Session, argv: Argv) -> "Reply 
 
 
 def _redirect_if_not_served(
-    node: NodeBase, view: ClusterView, slot: int, called: list[tuple[Command, Argv]]
+    node: NodeBase, view: ClusterView, slot: int, calls: list[tuple[Command, Argv]]
 ) -> BlockOnKeys | None:
     """Returns None if this node can serve the slot, or `BlockOnKeys` if routing is unknown. Raises CommandError to
     redirect the client.
@@ -97,11 +105,12 @@ def _redirect_if_not_served(
     served = node.keyspace.served_shards
     topology = view.topology
     shard = slot >> SHARD_BITS
-    if served is None or served[shard] or _is_stale_read(node, view, called):
+    if served is None or served[shard] or _is_stale_read(node, view, calls):
         return None
     _raise_if_refused(view)
     master = topology.master_of_shard(shard)
-    if served[SHARDS] or view.is_informed:
+    is_primary = served[SHARDS]
+    if is_primary or view.is_informed:
         endpoint = topology.endpoint(master, "cluster")
         if endpoint is not None and master != topology.own_id:
             raise CommandError(f"MOVED {slot} {endpoint.host.decode()}:{endpoint.port}")
@@ -117,10 +126,10 @@ def _raise_if_refused(view: ClusterView) -> None:
         raise CommandError(error_message)
 
 
-def _is_stale_read(node: NodeBase, view: ClusterView, called: list[tuple[Command, Argv]]) -> bool:
+def _is_stale_read(node: NodeBase, view: ClusterView, calls: list[tuple[Command, Argv]]) -> bool:
     """Returns whether this node may serve commands from its replica of another node's slot."""
     may_read = view.is_reader and view.topology.has_primary() and not node.is_partly_applied
-    return may_read and all(_is_replica_read(each) for each, _ in called)
+    return may_read and all(_is_replica_read(entry) for entry, _ in calls)
 
 
 def _is_replica_read(command: Command) -> bool:
@@ -129,6 +138,7 @@ def _is_replica_read(command: Command) -> bool:
 
 
 def _forward_to_primary(node: NodeBase, session: Session, command: Command, argv: Argv) -> BlockOnKeys | None:
+    """Forwards a keyless command if the primary must run it. Returns None if this node can run it now."""
     served = node.keyspace.served_shards
     forwarder = node.forwarder
     name = command.name
@@ -139,7 +149,8 @@ def _forward_to_primary(node: NodeBase, session: Session, command: Command, argv
         _raise_if_refused(session.cluster)
         if not forwarder.ensure_pubsub_interest(session.cluster):
             return BlockOnKeys((), 0, is_paused=True)
-    if name not in _PRIMARY_ONLY and (name not in _ANY_MASTER_COMMANDS or any(served)):
+    needs_primary = name in _PRIMARY_ONLY or (name in _ANY_MASTER_COMMANDS and not any(served))
+    if not needs_primary:
         return None
     node.guard.validate(session, argv, "toplevel")
     if session.queued is not None:
@@ -148,13 +159,16 @@ def _forward_to_primary(node: NodeBase, session: Session, command: Command, argv
 
 
 def _revoke_shard_delegations(
-    node: NodeBase, session: Session, called: list[tuple[Command, Argv]]
+    node: NodeBase, session: Session, calls: list[tuple[Command, Argv]]
 ) -> BlockOnKeys | None:
     """On the primary, takes back the shards that other nodes serve, and blocks a command that needs all keys."""
     served = node.keyspace.served_shards
-    if served is None or not served[SHARDS] or not any(needs_all_keys(*each) for each in called):
+    if served is None or not served[SHARDS]:
         return None
-    node.guard.validate(session, called[0][1], "toplevel")
+    if not any(needs_all_keys(command, argv) for command, argv in calls):
+        return None
+    _, client_argv = calls[0]
+    node.guard.validate(session, client_argv, "toplevel")
     node.on_shard_miss([shard for shard in range(SHARDS) if not served[shard]])
     return BlockOnKeys((), 0, is_paused=True)
 

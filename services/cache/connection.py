@@ -78,7 +78,7 @@ class Connection(asyncio.Protocol):
     _output: OutputBuffer
     _limits: ClientLimits
     _faults: ConnectionFaults
-    """It exists once `_recorder` does."""
+    """The fault injection state, which `_get_recorder` creates together with `_recorder`."""
 
     def __init__(self, port: AcceptingPort) -> None:
         self._port = port
@@ -94,21 +94,29 @@ class Connection(asyncio.Protocol):
         self._reader = CommandReader(partial(port.node.settings.get_int, "proto-max-bulk-len"))
         self._pending_commands: list[list[bytes]] = []
         self._unparsed_input: deque[bytes] = deque()
-        self._input_bytes = self._received_bytes = 0
+        self._input_bytes = 0
+        """The total size of `_unparsed_input`."""
+        self._received_bytes = 0
         self._is_busy = False
         """Whether new input must be buffered instead of being run."""
         self._is_reading = True
+        """Whether the transport is reading, that is, `_set_reading` has not paused it."""
         self._next_slice: asyncio.Handle | None = None
+        """The scheduled call of `_run_next_slice`, or None."""
         self._is_gated = False
         """Whether the connection is waiting until replication has capacity for more commands."""
         self._blocked_reply: asyncio.Future[Reply] | None = None
+        """The future reply of the blocked or postponed command, or None. Later commands wait for it."""
         self._drained: asyncio.Future[None] | None = None
         """A future that `_send_and_drain` awaits until the output buffer has drained, or None."""
-        self._own_messages: list[bytes] | None = None
+        self._deferred_pushes: list[bytes] | None = None
         """The running command's messages to its own client, sent after its reply; None if no command runs."""
         self._has_input_ended = False
         """Whether no more input is accepted. The connection closes when the buffered commands are answered."""
-        self._is_disconnected = self._is_finished = False
+        self._is_disconnected = False
+        """Whether the transport has reported the loss of the connection. Buffered commands may still run."""
+        self._is_finished = False
+        """Whether the connection is done with commands and replies. It is unregistered once it is also disconnected."""
 
     # ---- transport events
 
@@ -188,17 +196,20 @@ class Connection(asyncio.Protocol):
             return
         if self._drained is not None and not self._drained.done() and not output.is_congested:
             self._drained.set_result(None)
-        if session.close_after_reply or (self._has_input_ended and self._is_blocked_on_key_or_pause()):
+        must_drop_input = session.close_after_reply or (self._has_input_ended and self._is_blocked_on_key_or_pause())
+        if must_drop_input:
             self._drop_input()
         is_stalled = output.is_blocked and self._limits.is_output_full()
         has_commands = bool(self._pending_commands or (self._unparsed_input and reader.fault is None))
-        if self._blocked_reply is not None or self._next_slice is not None or self._is_gated:
-            pass
-        elif not has_commands and (self._has_input_ended or reader.fault is not None):
+        is_waiting = self._blocked_reply is not None or self._next_slice is not None or self._is_gated
+        expects_input = not self._has_input_ended and reader.fault is None
+        if is_waiting:
+            pass  # The callback that ends the wait schedules the next step.
+        elif not has_commands and not expects_input:
             self._close_when_flushed()
             return
         elif is_stalled or output.held_bytes > HELD_BYTES_MAX or (self._recorder and self._recorder.is_full):
-            pass
+            pass  # Commands continue when earlier replies have been sent.
         elif has_commands:
             self._next_slice = asyncio.get_running_loop().call_soon(self._run_next_slice)
         else:
@@ -220,8 +231,10 @@ class Connection(asyncio.Protocol):
         A half-closed connection looks the same as a closed one, and a client that is gone must not pop an element.
         """
         waiting = self._node.waiting.get(self._session.id)
-        if waiting is None or not waiting.wait.is_paused:
-            return waiting is not None and bool(waiting.wait.keys)
+        if waiting is None:
+            return False
+        if not waiting.wait.is_paused:
+            return bool(waiting.wait.keys)
         command = lookup_command(waiting.words)
         is_pop = command is not None and "blocking" in command.flags and command.has_effects
         return is_pop or self._node.keyspace.is_expiry_paused
@@ -243,7 +256,10 @@ class Connection(asyncio.Protocol):
     # ---- commands
 
     def _run_commands(self) -> None:
-        """Runs parsed commands until one of them blocks or the connection's event-loop time slice ends."""
+        """Runs parsed commands until one of them blocks or the connection's event-loop time slice ends.
+
+        The steps are inline because this loop runs for every request.
+        """
         gate = self._gate
         session = self._session
         node = self._node
@@ -259,7 +275,7 @@ class Connection(asyncio.Protocol):
         commands = self._pending_commands
         served = keyspace.served_shards
         replies: list[bytes] = []
-        own_messages = self._own_messages = []
+        deferred_pushes = self._deferred_pushes = []
         position = 0
         count = len(commands)
         check_at = CLOCK_INTERVAL_COMMANDS
@@ -268,19 +284,22 @@ class Connection(asyncio.Protocol):
         session.reply_bytes = 0
         while position < count:
             argv = commands[position]
-            if session.is_plain and type(argv[0]) is bytes:
-                fast_path = node.fast_paths.get(argv[0])
-            elif (
-                (user := session.restricted_user) is not None and type(argv[0]) is bytes and argv[0] in user.fast_paths
-            ):
-                fast_path = node.fast_paths.get(argv[0])
-                fast_path = fast_path and (user.fast_paths[argv[0]], fast_path[1])
-            else:
-                fast_path = None
+            name = argv[0]
+            fast_path = None
+            if type(name) is bytes:
+                if session.is_plain:
+                    fast_path = node.fast_paths.get(name)
+                elif session.restricted_user is not None and name in session.restricted_user.fast_paths:
+                    fast_path = node.fast_paths.get(name)
+                    if fast_path is not None:
+                        # A restricted user has its own handler, and shares the command's statistics.
+                        _, usage = fast_path
+                        fast_path = session.restricted_user.fast_paths[name], usage
             done = 0
             if fast_path is not None:
                 run, usage = fast_path
-                began_s = clock() if usage.timed * FAST_PATH_BATCH_MAX <= usage.calls else 0.0
+                is_timed = usage.timed * FAST_PATH_BATCH_MAX <= usage.calls
+                began_s = clock() if is_timed else 0.0
                 calls = commands[position : position + FAST_PATH_BATCH_MAX]
                 if served is not None:
                     calls = keyspace.locally_served_prefix(session.database, calls)
@@ -297,9 +316,9 @@ class Connection(asyncio.Protocol):
                     self._run_recorded_command(session, argv, replies)
                 else:
                     self._run_general_command(session, argv, replies)
-                if own_messages:
-                    replies += own_messages
-                    own_messages.clear()
+                if deferred_pushes:
+                    replies += deferred_pushes
+                    deferred_pushes.clear()
                 if self._blocked_reply is not None or session.close_after_reply or self._is_finished:
                     break
             if session.reply_bytes > SLICE_REPLY_BYTES:
@@ -311,9 +330,9 @@ class Connection(asyncio.Protocol):
         del commands[:position]
         if keyspace.effects:
             node.flush_effects()
-        self._own_messages = None
-        if own_messages:
-            replies += own_messages
+        self._deferred_pushes = None
+        if deferred_pushes:
+            replies += deferred_pushes
         statistics = self._statistics
         output = self._output
         reader = self._reader
@@ -328,7 +347,9 @@ class Connection(asyncio.Protocol):
             data = b"".join(replies)
             statistics.sent_bytes += len(data)
             output.send(data)
-        if commands or not replies or self._is_busy or output.is_congested or reader.fault or reader.is_unauthenticated:
+        # In the usual case, all commands were answered and the connection only has to wait for more input.
+        is_answered = not commands and replies and not self._is_busy
+        if not is_answered or output.is_congested or reader.fault or reader.is_unauthenticated:
             if commands is not self._pending_commands and self._pipeline.is_active:  # A command dropped the input.
                 self._get_recorder().drop(commands, self._lost_outcome)
             self._schedule_next_step()
@@ -424,8 +445,10 @@ class Connection(asyncio.Protocol):
         start = len(replies)
         if faults.before_command(argv, replies):
             self._run_general_command(session, argv, replies)
-            if self._blocked_reply is None and not faults.after_command(argv, replies, start) and self._own_messages:
-                self._own_messages.clear()
+            if self._blocked_reply is None:
+                keeps_reply = faults.after_command(argv, replies, start)
+                if not keeps_reply and self._deferred_pushes:
+                    self._deferred_pushes.clear()
         elif faults.postponed is not None:
             self._await_reply(argv, faults.postponed)
         self._is_busy = True  # `_schedule_next_step` then runs after the replies are sent, and finishes the requests.
@@ -438,12 +461,15 @@ class Connection(asyncio.Protocol):
 
     def _finish_requests(self) -> None:
         """Finishes the requests whose replies have been sent or lost."""
-        if self._recorder is not None and self._own_messages is None:
+        is_running_commands = self._deferred_pushes is not None
+        if self._recorder is not None and not is_running_commands:
             is_closed = self._is_disconnected or self._is_finished or self._transport.is_closing()
             self._recorder.flush(self._lost_outcome if is_closed else None)
 
     def _report_dropped_input(self) -> None:
-        commands = [] if self._own_messages is not None else self._pending_commands  # See the end of `_run_commands`.
+        # While `_run_commands` is running, it reports its own remaining commands.
+        is_running_commands = self._deferred_pushes is not None
+        commands = [] if is_running_commands else self._pending_commands
         bytes_left = DROPPED_INPUT_BYTES_MAX
         for data in self._unparsed_input:
             if bytes_left <= 0 or self._reader.fault is not None:
@@ -465,11 +491,11 @@ class Connection(asyncio.Protocol):
         session = self._session
         output = self._output
         data = encode_push(message, session.protocol)
-        if self._own_messages is not None:
+        if self._deferred_pushes is not None:
             if self._limits.check_unsent_messages(session.reply_bytes):
                 self.abort()
                 return
-            self._own_messages.append(data)
+            self._deferred_pushes.append(data)
             session.reply_bytes += len(data)
         elif output.is_congested and self._limits.check_unsent_messages(output.held_bytes):
             self.abort()
@@ -500,14 +526,14 @@ class Connection(asyncio.Protocol):
 
     def check_timeouts(self, now_s: float) -> None:
         """Closes the connection if it has exceeded a time limit. Called about once a second."""
-        is_waiting = self._session.id in self._node.waiting  # A postponed command is not: it must still be applied.
-        if is_waiting and self._has_input_ended and now_s - self._session.used_s > ABANDONED_S_MAX:
+        is_waiting = self._session.id in self._node.waiting  # This excludes a postponed command, which must still run.
+        is_blocked = self._blocked_reply is not None or self._is_gated
+        is_abandoned = is_waiting and self._has_input_ended and now_s - self._session.used_s > ABANDONED_S_MAX
+        if is_abandoned:
             # WAIT for more replicas than exist would keep the connection forever.
             if self._is_disconnected or self._session.command in {"wait", "waitaof"}:
                 self.close_gracefully()
-        elif self._limits.is_idle(
-            now_s, self._received_bytes, is_blocked=self._blocked_reply is not None or self._is_gated
-        ):
+        elif self._limits.is_idle(now_s, self._received_bytes, is_blocked=is_blocked):
             self._close_or_abort()
         elif self._output.is_congested:
             self._schedule_next_step()
@@ -571,7 +597,7 @@ class Connection(asyncio.Protocol):
             self._send_protocol_error(f"ERR Protocol error: {fault}")
         self._output.is_watched = True
         self._set_reading(True)  # The client may have to finish writing before it reads.
-        if self._output.is_flushed and self._own_messages is None:
+        if self._output.is_flushed and self._deferred_pushes is None:
             self._transport.close()
             self._mark_finished()
 

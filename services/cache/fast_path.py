@@ -6,6 +6,8 @@ no special handling. It appends their replies and returns their number; 0 sends 
 
 A run of writes is replicated as one effect with the results, such as one MSET for many SETs and INCRs. Replicas apply
 it in bulk (see `replication/apply.py`). It is an ordinary command, so earlier releases can apply it too.
+
+The functions inline the methods of `Database`, and `slot_of` for keys without a hash tag, to save calls for each key.
 """
 
 from binascii import crc_hqx
@@ -37,23 +39,24 @@ def _get(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
     name = calls[0][0]
     keyspace = database.keyspace
     slots = database.slots
-    expiring = database.deadlines.buckets
+    expiry_buckets = database.deadlines.buckets
     used_ms = database.used_ms
-    use = keyspace.on_access
+    on_access = keyspace.on_access
     now_ms = keyspace.now_ms
     done = misses = 0
     try:
-        for called, key in calls:
-            if called != name:
+        for call_name, key in calls:
+            if call_name != name:
                 break
-            number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
-            value = slots[number].get(key)
+            slot_number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
+            value = slots[slot_number].get(key)
             if type(value) is bytes:
-                if expiring and expiring[number].first_ms <= now_ms and database.has_expired(key):
+                may_be_expired = expiry_buckets and expiry_buckets[slot_number].first_ms <= now_ms
+                if may_be_expired and database.has_expired(key):
                     break
-                used_ms[number] = now_ms
-                if use is not None:
-                    use(key)
+                used_ms[slot_number] = now_ms
+                if on_access is not None:
+                    on_access(key)
                 try:
                     replies += (_BULK_HEADERS[len(value)], value, b"\r\n")
                 except IndexError:
@@ -83,7 +86,8 @@ def _parse_deadline_ms(argv: Argv, now_ms: int) -> int:
         return 0
     if not time.isdigit() or time[0] == _ZERO or len(time) > _DIGITS_MAX:
         return 0
-    deadline_ms = int(time) * _UNITS_MS[unit] + (0 if unit == b"PXAT" else now_ms)
+    since_ms = 0 if unit == b"PXAT" else now_ms
+    deadline_ms = since_ms + int(time) * _UNITS_MS[unit]
     return deadline_ms if deadline_ms > now_ms else 0
 
 
@@ -94,11 +98,11 @@ def _set(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
     keyspace = database.keyspace
     slots = database.slots
     deadlines = database.deadlines
-    expiring = deadlines.buckets
+    expiry_buckets = deadlines.buckets
     effects = keyspace.effects
     memory = keyspace.memory
     is_tracked = keyspace.has_observers or keyspace.frozen is not None or memory is not None
-    stored = [b"MSET"]
+    mset = [b"MSET"]
     for argv in calls:
         if argv[0] != name:
             break
@@ -117,10 +121,10 @@ def _set(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
             if not database.try_prepare_silent_write(key):
                 break
             if memory is not None:
-                had = slot.get(key)
-                if type(had) is not bytes or memory.used > memory.maximum:
+                previous = slot.get(key)
+                if type(previous) is not bytes or memory.used > memory.maximum:
                     break
-                memory.used += len(value) - len(had)
+                memory.used += len(value) - len(previous)
                 if keyspace.on_access is not None:
                     keyspace.on_access(key)
         if key not in slot:
@@ -131,17 +135,18 @@ def _set(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
         if deadline_ms:
             deadlines.set_in_slot(slot_number, key, deadline_ms)
             if effects is not None:
-                if len(stored) > 1:
-                    effects.append((database.number, stored))
-                    stored = [b"MSET"]
+                # Earlier SETs may have the same key, so their MSET must be replicated first.
+                if len(mset) > 1:
+                    effects.append((database.number, mset))
+                    mset = [b"MSET"]
                 effects.append((database.number, (b"SET", key, value, b"PXAT", b"%d" % deadline_ms)))
         else:
-            if expiring and key in expiring[slot_number].positions:
+            if expiry_buckets and key in expiry_buckets[slot_number].positions:
                 deadlines.remove_in_slot(slot_number, key)
-            stored += key, value
+            mset += key, value
         done += 1
-    if effects is not None and len(stored) > 1:
-        effects.append((database.number, stored))
+    if effects is not None and len(mset) > 1:
+        effects.append((database.number, mset))
     replies += [OK] * done
     session.command = "set"
     keyspace.changes += done
@@ -155,13 +160,13 @@ def _incr(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
     done = 0
     keyspace = database.keyspace
     slots = database.slots
-    expiring = database.deadlines.buckets
+    expiry_buckets = database.deadlines.buckets
     if keyspace.memory is not None:
         return 0
     effects = keyspace.effects
     is_merged = keyspace.is_merge_enabled
     is_tracked = keyspace.has_observers or keyspace.frozen is not None
-    stored = [b"MSET"]
+    mset = [b"MSET"]
     for argv in calls:
         if len(argv) != 2 or argv[0] != name:
             break
@@ -179,22 +184,25 @@ def _incr(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
             count = int(value) + 1
         else:
             break
-        expires = expiring and key in expiring[slot_number].positions
-        if (expires and database.has_expired(key)) or (is_tracked and not database.try_prepare_silent_write(key)):
+        has_expiry = expiry_buckets and key in expiry_buckets[slot_number].positions
+        if has_expiry and database.has_expired(key):
+            break
+        if is_tracked and not database.try_prepare_silent_write(key):
             break
         if value is None:
             database.count += 1
             if len(slot) == KEYS_MAX:
                 slot = database.split_bucket(slot_number)
-        slot[key] = total = NUMBERS[count] if count < len(NUMBERS) else b"%d" % count
-        if not (expires or is_merged):
-            stored += key, total
+        total = NUMBERS[count] if count < len(NUMBERS) else b"%d" % count
+        slot[key] = total
+        if not has_expiry and not is_merged:
+            mset += key, total
         elif effects is not None:  # MSET would remove the expiry, or overwrite the increments of a partitioned node.
             effects.append((database.number, argv))
         replies += b":", total, b"\r\n"
         done += 1
-    if effects is not None and len(stored) > 1:
-        effects.append((database.number, stored))  # Its keys are not among those of the other effects.
+    if effects is not None and len(mset) > 1:
+        effects.append((database.number, mset))  # Its keys are not among those of the other effects.
     session.command = "incr"
     keyspace.changes += done
     keyspace.statistics.writes += done

@@ -25,12 +25,13 @@ def matcher(pattern: bytes, ignores_case: bool = False) -> Callable[[bytes], obj
     """Returns a predicate that tests whether a string matches the entire glob pattern."""
     if len(pattern) <= _EAGER_BYTES_MAX:
         match_short = _compile(pattern, ignores_case)
-        if ignores_case or b"*" not in pattern.rstrip(b"*"):
+        has_inner_star = b"*" in pattern.rstrip(b"*")
+        if ignores_case or not has_inner_star:
             return match_short
         match_long = cache(lambda: _compile_parts(pattern))
         return lambda text: match_short(text) if len(text) <= _SHORT_TEXT_BYTES_MAX else match_long()(text)
     # Most strings are too short to match a long pattern, so it is compiled only for one that is long enough.
-    length_min = _ELEMENT.subn(b"", pattern)[1]
+    _, length_min = _ELEMENT.subn(b"", pattern)  # The number of elements.
     compile_once = cache(lambda: _compile(pattern, ignores_case))
     return lambda text: len(text) >= length_min and compile_once()(text)
 
@@ -52,7 +53,7 @@ def _split_at_stars(pattern: bytes) -> list[list[bytes]]:
     for element in _ELEMENT_OR_STAR.findall(pattern):
         if element != b"*":
             parts[-1].append(element)
-        elif parts[-1] or len(parts) == 1:
+        elif parts[-1] or len(parts) == 1:  # Consecutive stars count as one.
             parts.append([])
     return parts
 
@@ -103,7 +104,7 @@ def _compile_part(elements: list[bytes]) -> re.Pattern[bytes]:
 def _translate(pattern: bytes) -> list[bytes]:
     """Returns the regular expression of each part between stars."""
     parts = [bytearray()]
-    members = None
+    members = None  # The content of the open bracket expression, or None outside one.
     for token in _TOKEN.findall(pattern):
         if members is not None:
             if token != b"]":
@@ -147,4 +148,4 @@ def _translate_bracket_expression(text: bytes) -> bytes:
             members += re.escape(escaped or plain)
     if text.startswith(b"^"):
         return b"[^%b]" % bytes(members) if members else b"."
-    return b"[%b]" % bytes(members) if members else b"(?!)"
+    return b"[%b]" % bytes(members) if members else b"(?!)"  # An empty set matches nothing.

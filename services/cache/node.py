@@ -51,7 +51,7 @@ class Node(NodeBase):
         self._memory: MemoryLimiter | None = None
         usages = self.keyspace.statistics.usages
         self._direct_commands = {name: (command, usages[command.name]) for name, command in SIMPLE_COMMANDS.items()}
-        self._fast_paths = {name: (run, self._direct_commands[name][1]) for name, run in FAST_PATHS.items()}
+        self._fast_paths = {name: (run, usages[SIMPLE_COMMANDS[name].name]) for name, run in FAST_PATHS.items()}
         self.direct_commands = self._direct_commands
         """Commands that bypass `SlowPath` for a plain client. Empty while every command needs the slow path, or while
         other nodes serve some shards.
@@ -62,8 +62,11 @@ class Node(NodeBase):
         """The duration in microseconds at or above which a command is recorded in the slow log or latency monitor."""
         self._blocked = BlockedCommands(self.keyspace.blocked_keys)
         self._expiry: asyncio.TimerHandle | None = None
+        """The timer of the next active expiry cycle, or None while the node is stopped."""
         self._is_expiry_idle = False
+        """Whether active expiry uses its idle interval, because there is no expiration time and no memory limit."""
         self.journal: Callable[[list[Effect]], None] | None = None
+        """The callback that receives the writes to replicate, or None if they are not recorded."""
         self.on_partial_failure: Callable[[], None] = lambda: None
         """Called when a command fails midway, leaving changes that will not be replicated."""
         self.is_replicated = False
@@ -106,7 +109,8 @@ class Node(NodeBase):
         policy = self.settings.get_text("maxmemory-policy")
         samples = self.settings.get_int("maxmemory-samples")
         if memory is None or memory.policy != policy or not maximum:
-            memory = self._memory = keyspace.memory = MemoryLimiter(keyspace, policy, self.random) if maximum else None
+            memory = MemoryLimiter(keyspace, policy, self.random) if maximum else None
+            self._memory = keyspace.memory = memory
         if memory is not None:
             memory.maximum = maximum
             memory.samples = samples
@@ -128,38 +132,42 @@ class Node(NodeBase):
             self.keyspace.listener = listeners[0]
         else:
             self.keyspace.listener = _chain_listeners(*listeners)
-        limits_us = (
-            self.settings.get_int("slowlog-log-slower-than"),
-            self.settings.get_int("latency-monitor-threshold") * 1000,
+        slow_log_us = self.settings.get_int("slowlog-log-slower-than")
+        latency_monitor_us = self.settings.get_int("latency-monitor-threshold") * 1000
+        self._slow_us = float("inf")
+        if slow_log_us >= 0:
+            self._slow_us = slow_log_us
+        if latency_monitor_us:
+            self._slow_us = min(self._slow_us, latency_monitor_us)
+        needs_slow_path = self.guard.is_forced or self._slow_us < TIME_ALL_BELOW_US or "m" in events
+        self.direct_commands = (
+            {} if needs_slow_path or self.keyspace.served_shards is not None else self._direct_commands
         )
-        self._slow_us = min(limits_us[0] if limits_us[0] >= 0 else float("inf"), limits_us[1] or float("inf"))
-        needs_all = self.guard.is_forced or self._slow_us < TIME_ALL_BELOW_US or "m" in events
-        self.direct_commands = {} if needs_all or self.keyspace.served_shards is not None else self._direct_commands
-        self.fast_paths = {} if needs_all else self._fast_paths
+        self.fast_paths = {} if needs_slow_path else self._fast_paths
 
     def run(self, session: Session, argv: Argv) -> "Reply | BlockOnKeys":
         """Runs a client's command, and serves the clients that it unblocks. Raises CommandError."""
-        return (
-            self.run_locally(session, argv)
-            if session.cluster is None
-            else cluster_mode.run_in_cluster_mode(self, session, argv)
-        )
+        if session.cluster is None:
+            return self.run_locally(session, argv)
+        return cluster_mode.run_in_cluster_mode(self, session, argv)
 
     def admits(self, session: Session, argv: Argv) -> bool:
         """Returns whether `run_locally` would execute or queue a command instead of rejecting it."""
         return self.guard.admits(session, argv)
 
     def run_locally(self, session: Session, argv: Argv) -> "Reply | BlockOnKeys":
-        known = self.direct_commands.get(argv[0])
-        if known is None:
+        direct_command = self.direct_commands.get(argv[0])
+        if direct_command is None:
             return self.guard.run(session, argv)
         if not session.is_plain:
             user = session.restricted_user
-            if user is None or not (
-                check(argv) if (check := user.key_checks.get(argv[0])) else argv[0] in user.unchecked_commands
-            ):
+            if user is None:
                 return self.guard.run(session, argv)
-        command, usage = known
+            check_keys = user.key_checks.get(argv[0])
+            is_allowed = check_keys(argv) if check_keys else argv[0] in user.unchecked_commands
+            if not is_allowed:
+                return self.guard.run(session, argv)
+        command, usage = direct_command
         if not command.words_min <= len(argv) <= command.words_max:
             return self.guard.run(session, argv)
         session.command = command.name
@@ -185,7 +193,8 @@ class Node(NodeBase):
     ) -> "Reply | BlockOnKeys":
         """Runs a command and updates its statistics. Times only a sample of fast commands, to save clock reads."""
         try:
-            if usage.calls & command.untimed and self.direct_commands:
+            skips_timing = usage.calls & command.untimed and self.direct_commands
+            if skips_timing:
                 reply = self.call(session, command, argv) if command.has_effects else command.run(session, argv)
                 usage.calls += 1
                 return reply
@@ -259,15 +268,17 @@ class Node(NodeBase):
                 aligned_delay_s(IDLE_EXPIRY_INTERVAL_S), self.run_active_expiry
             )
             return
-        is_more = False
+        has_more = False
         if self.is_primary and not self.keyspace.is_expiry_paused and self.busy_script is None:
             self.keyspace.update_time()
             began_s = self.clock.monotonic_s()
-            is_more = self.keyspace.expire_due(EXPIRY_BATCH_MAX)
+            has_more = self.keyspace.expire_due(EXPIRY_BATCH_MAX)
             self._record_latency_spike("expire-cycle", (self.clock.monotonic_s() - began_s) * 1000)
-            is_more |= self._memory is not None and self._memory.evict_if_full()
+            if self._memory is not None:
+                has_more |= self._memory.evict_if_full()
             self.flush_effects()
-        delay_s = 0 if is_more else aligned_delay_s(EXPIRY_INTERVAL_S if self.is_primary else REPLICA_POLL_INTERVAL_S)
+        interval_s = EXPIRY_INTERVAL_S if self.is_primary else REPLICA_POLL_INTERVAL_S
+        delay_s = 0 if has_more else aligned_delay_s(interval_s)
         self._expiry = asyncio.get_running_loop().call_later(delay_s, self.run_active_expiry)
 
     def stop(self) -> None:
@@ -295,10 +306,10 @@ class Node(NodeBase):
             hits = keyspace.hits
             misses = keyspace.misses
             number = session.database.number
-            if keyspace.served_shards is not None and not all(
-                keyspace.is_key_writable(session.database, key) for key in command.keys_of(argv)
-            ):
-                raise CommandError("TRYAGAIN a key has moved to another node")
+            if keyspace.served_shards is not None:
+                for key in command.keys_of(argv):
+                    if not keyspace.is_key_writable(session.database, key):
+                        raise CommandError("TRYAGAIN a key has moved to another node")
             if keyspace.frozen is not None:
                 keyspace.frozen.save_before_write(command.keys_of(argv))
             if keyspace.rewrites:
@@ -313,12 +324,14 @@ class Node(NodeBase):
             except Exception:
                 self.on_partial_failure()
                 raise
+            # Only read-only commands count hits and misses.
             keyspace.hits = hits
             keyspace.misses = misses
             if keyspace.changes != changes:
                 keyspace.statistics.writes += 1
                 if keyspace.effects is not None:
-                    keyspace.effects += [(number, each) for each in keyspace.rewrites or (argv,)]
+                    replicated = keyspace.rewrites or (argv,)
+                    keyspace.effects += [(number, effect_argv) for effect_argv in replicated]
         if type(reply) is BlockOnKeys and not session.may_wait:
             return reply.otherwise
         return reply
@@ -400,9 +413,12 @@ class Node(NodeBase):
 
     def retry_paused_commands(self) -> None:
         self.keyspace.update_time()
-        for waiting in [
-            each for each in self.waiting.values() if each.wait.is_paused or not self._serves_all_keys(each.places)
-        ]:
+        retries = [
+            waiting
+            for waiting in self.waiting.values()
+            if waiting.wait.is_paused or not self._serves_all_keys(waiting.places)
+        ]
+        for waiting in retries:
             if waiting.reply.done():
                 continue  # Its client has just disconnected.
             self._remove_blocked_command(waiting)
@@ -426,14 +442,14 @@ class Node(NodeBase):
         """Retries the commands blocked on changed keys, including keys that the retries change."""
         ready = self.keyspace.ready
         tracker = self.tracker
-        actor = tracker.current_client
+        current_client = tracker.current_client
         while ready:
             db_key = next(iter(ready))
             del ready[db_key]
             if not self.guard.are_pops_suspended:
                 for waiting, reply in self._blocked.retry_for_key(db_key, self._retry):
                     self._unblock_with_reply(waiting, reply)
-        tracker.current_client = actor
+        tracker.current_client = current_client
         tracker.waiter = None
 
     def _retry(self, waiting: WaitingCommand) -> "Reply | BlockOnKeys":
@@ -464,9 +480,13 @@ def _chain_futures(source: "asyncio.Future[Reply]", target: "asyncio.Future[Repl
     def copy_result(_: object) -> None:
         if source.cancelled():
             target.cancel()
-        elif (error := source.exception()) is not None and not target.done():
+            return
+        error = source.exception()
+        if target.done():
+            return
+        if error is not None:
             target.set_exception(error)
-        elif not target.done():
+        else:
             target.set_result(source.result())
 
     source.add_done_callback(copy_result)

@@ -46,25 +46,32 @@ def describe_user(session: Session, argv: Argv) -> Reply:
     user = session.node.users.by_name.get(argv[2])
     if user is None:
         return None
-    own, *others = map(_describe_selector, user.selectors)
-    about: dict[bytes, Reply] = {b"flags": SetReply(flag.encode() for flag in user.flags)}
-    about[b"passwords"] = [digest.encode() for digest in user.passwords]
-    return about | own | {b"selectors": others}
+    root_selector, *other_selectors = map(_describe_selector, user.selectors)
+    fields: dict[bytes, Reply] = {b"flags": SetReply(flag.encode() for flag in user.flags)}
+    fields[b"passwords"] = [digest.encode() for digest in user.passwords]
+    return fields | root_selector | {b"selectors": other_selectors}
 
 
-def _describe_selector(rights: AclSelector) -> dict[bytes, Reply]:
-    return {b"commands": rights.command_rules.encode(), b"keys": rights.key_rules, b"channels": rights.channel_rules}
+def _describe_selector(selector: AclSelector) -> dict[bytes, Reply]:
+    return {
+        b"commands": selector.command_rules.encode(),
+        b"keys": selector.key_rules,
+        b"channels": selector.channel_rules,
+    }
 
 
 @command("ACL SETUSER", -3, f"admin {_FLAGS}", "server")
 def set_user(session: Session, argv: Argv) -> Reply:
     """Creates or modifies a user by applying ACL rules."""
     users = session.node.users
+    name = argv[2]
     # Session 0 applies replicated commands, which must succeed on every node.
-    if session.id and users.shared is not None and argv[2] not in users.by_name and users.shared.has_user(argv[2]):
+    is_created_by_client = session.id != 0 and name not in users.by_name
+    if is_created_by_client and users.shared is not None and users.shared.has_user(name):
         raise CommandError("ERR This user belongs to the cluster's user store. Change it with `orrery users`")
-    user = users.set_user(argv[2], argv[3:])
-    users.is_default_changed |= user is users.default
+    user = users.set_user(name, argv[3:])
+    if user is users.default:
+        users.is_default_changed = True
     session.replicate_command(*build_setuser_command(user))
     _enforce_permissions(session, user)
     return "OK"
@@ -77,21 +84,23 @@ def build_setuser_command(user: User) -> Sequence[bytes]:
 
 def _enforce_permissions(session: Session, user: User) -> None:
     """Applies a user's new permissions immediately, and disconnects subscribers that lost access to a channel."""
-    node = session.node
-    ended = list[Session]()
-    for other in [other for other in node.sessions.values() if other.user is user]:
-        other.refresh_fast_path()
-        channels = node.channels
-        subscriptions = [
-            (name, False) for kind in (channels.plain, channels.sharded) for name in kind.names.get(other, ())
-        ]
-        subscriptions += [(name, True) for name in channels.patterns.names.get(other, ())]
-        if not all(
-            any(rights.allows_channel(name, is_pattern=is_pattern) for rights in user.selectors)
-            for name, is_pattern in subscriptions
-        ):
-            ended.append(other)
-    close_sessions(session, ended)
+    clients = [client for client in session.node.sessions.values() if client.user is user]
+    denied = list[Session]()
+    for client in clients:
+        client.refresh_fast_path()
+        if not _are_subscriptions_allowed(client, user):
+            denied.append(client)
+    close_sessions(session, denied)
+
+
+def _are_subscriptions_allowed(client: Session, user: User) -> bool:
+    channels = client.node.channels
+    for subscriptions in (channels.plain, channels.sharded, channels.patterns):
+        is_pattern = subscriptions is channels.patterns
+        for name in subscriptions.names.get(client, ()):
+            if not any(selector.allows_channel(name, is_pattern=is_pattern) for selector in user.selectors):
+                return False
+    return True
 
 
 @command("ACL DELUSER", -3, f"admin {_FLAGS}", "server")
@@ -100,7 +109,11 @@ def remove_users(session: Session, argv: Argv) -> Reply:
     users = session.node.users
     if users.default.name in argv[2:]:
         raise CommandError("ERR The 'default' user cannot be removed")
-    removed = [user for name in argv[2:] if (user := users.by_name.pop(name, None)) is not None]
+    removed = []
+    for name in argv[2:]:
+        user = users.by_name.pop(name, None)
+        if user is not None:
+            removed.append(user)
     if removed:
         session.replicate_command(*argv)
     close_sessions(session, [other for other in session.node.sessions.values() if other.user in removed])
@@ -129,7 +142,9 @@ def generate_password(session: Session, argv: Argv) -> Reply:
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to"
             f" {_PASSWORD_BITS_MAX}"
         )
-    return session.node.random.bytes((bits + 7) // 8).hex()[: (bits + 3) // 4].encode()
+    byte_count = (bits + 7) // 8
+    hex_digits = (bits + 3) // 4
+    return session.node.random.bytes(byte_count).hex()[:hex_digits].encode()
 
 
 @command("ACL DRYRUN", -4, f"admin {_FLAGS}", "server")
@@ -145,7 +160,10 @@ def acl_dryrun(session: Session, argv: Argv) -> Reply:
     if not entry.words_min <= len(call) <= entry.words_max:
         raise CommandError(f"ERR wrong number of arguments for '{entry.name}' command")
     missing = user.missing_permission(entry, call)
-    return "OK" if missing is None else user.denial_message(entry, missing[0], missing[2]).encode()
+    if missing is None:
+        return "OK"
+    kind, _, resource = missing
+    return user.denial_message(entry, kind, resource).encode()
 
 
 @command("ACL LOG", -2, f"admin {_FLAGS}", "server")
@@ -159,18 +177,18 @@ def acl_log(session: Session, argv: Argv) -> Reply:
     count = parse_integer(argv[2]) if len(argv) > 2 else 10
     return [
         {
-            b"count": each.count,
-            b"reason": each.reason.encode(),
-            b"context": each.context.encode(),
-            b"object": each.what,
-            b"username": each.user,
-            b"age-seconds": (now_ms - each.last_ms) / 1000,
-            b"client-info": each.client,
-            b"entry-id": each.number,
-            b"timestamp-created": each.since_ms,
-            b"timestamp-last-updated": each.last_ms,
+            b"count": denial.count,
+            b"reason": denial.reason.encode(),
+            b"context": denial.context.encode(),
+            b"object": denial.what,
+            b"username": denial.user,
+            b"age-seconds": (now_ms - denial.last_ms) / 1000,
+            b"client-info": denial.client,
+            b"entry-id": denial.number,
+            b"timestamp-created": denial.since_ms,
+            b"timestamp-last-updated": denial.last_ms,
         }
-        for each in list(denials)[: max(count, 0)]
+        for denial in list(denials)[: max(count, 0)]
     ]
 
 

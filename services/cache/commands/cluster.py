@@ -19,8 +19,9 @@ def _require_cluster_mode(session: Session) -> ClusterView:
 
 @dataclass(frozen=True, slots=True)
 class _Master:
-    place: NodeEndpoint
+    endpoint: NodeEndpoint
     slots: list[tuple[int, int]]
+    """The first and last slot of each range that the master serves."""
     replicas: list[NodeEndpoint]
 
 
@@ -33,32 +34,24 @@ def _masters(session: Session) -> list[_Master]:
     replicas = [endpoint for endpoint in topology.endpoints_except(0, "cluster") if endpoint.id not in masters]
     if endpoints[topology.primary_id] is None:
         raise CommandError("CLUSTERDOWN The cluster is down")
-    return [
-        _Master(endpoint, slots[member], replicas if member == topology.primary_id else [])
-        for member, endpoint in endpoints.items()
-        if endpoint is not None
-    ]
+    result = []
+    for member, endpoint in endpoints.items():
+        if endpoint is not None:
+            is_primary = member == topology.primary_id
+            result.append(_Master(endpoint, slots[member], replicas if is_primary else []))
+    return result
 
 
 @command("CLUSTER SLOTS", 2, "stale", "cluster")
 def cluster_slots(session: Session, _: Argv) -> Reply:
     """Returns each slot range with its master and replicas."""
-    return [
-        [
-            *ends,
-            *(
-                [node.host, node.port, node.id, []]
-                for node in (master.place, *master.replicas)
-                if _is_node_listed(node, master)
-            ),
-        ]
-        for master in _masters(session)
-        for ends in master.slots
-    ]
-
-
-def _is_node_listed(node: NodeEndpoint, master: _Master) -> bool:
-    return node.is_alive or node is master.place
+    ranges: list[Reply] = []
+    for master in _masters(session):
+        live_replicas = [replica for replica in master.replicas if replica.is_alive]
+        for first_slot, last_slot in master.slots:
+            nodes: list[Reply] = [[node.host, node.port, node.id, []] for node in (master.endpoint, *live_replicas)]
+            ranges.append([first_slot, last_slot, *nodes])
+    return ranges
 
 
 @command("CLUSTER SHARDS", 2, "stale", "cluster")
@@ -68,18 +61,18 @@ def cluster_shards(session: Session, _: Argv) -> Reply:
     offsets = {b"%040x" % member: progress.offset for member, progress in links.replicas().items()}
     return [
         {
-            b"slots": [end for ends in master.slots for end in ends],
+            b"slots": [slot for slot_range in master.slots for slot in slot_range],
             b"nodes": [
                 {
                     b"id": node.id,
                     b"port": node.port,
                     b"ip": node.host,
                     b"endpoint": node.host,
-                    b"role": b"master" if node is master.place else b"replica",
+                    b"role": b"master" if node is master.endpoint else b"replica",
                     b"replication-offset": offsets.get(node.id, links.offset),
                     b"health": b"online" if node.is_alive else b"failed",
                 }
-                for node in (master.place, *master.replicas)
+                for node in (master.endpoint, *master.replicas)
             ],
         }
         for master in _masters(session)
@@ -92,22 +85,23 @@ def cluster_nodes(session: Session, _: Argv) -> Reply:
     topology = _require_cluster_mode(session).topology
     lines = list[bytes]()
     for master in _masters(session):
-        for node in (master.place, *master.replicas):
-            is_master = node is master.place
+        for node in (master.endpoint, *master.replicas):
+            is_master = node is master.endpoint
             flags = [b"master" if is_master else b"slave"]
             if not node.is_alive:
                 flags.append(b"fail")
             if node.id == b"%040x" % topology.own_id:
                 flags.insert(0, b"myself")
-            fields = (
+            fields = [
                 node.id,
                 b"%b:%d@0" % (node.host, node.port),
                 b",".join(flags),
-                b"-" if is_master else master.place.id,
+                b"-" if is_master else master.endpoint.id,
                 b"0 0 %d" % topology.epoch,
                 b"connected" if node.is_alive and node.is_connected else b"disconnected",
-                *(b"%d-%d" % ends for ends in (master.slots if is_master else ())),
-            )
+            ]
+            if is_master:
+                fields += [b"%d-%d" % slot_range for slot_range in master.slots]
             lines.append(b" ".join(fields) + b"\n")
     return VerbatimString(b"".join(lines))
 
@@ -169,10 +163,10 @@ def cluster_reset(session: Session, _: Argv) -> Reply:
     raise CommandError("ERR CLUSTER RESET is not supported: cache membership is managed automatically")
 
 
-def _parse_slot(arg: bytes, refusal: str) -> int:
+def _parse_slot(arg: bytes, error_message: str) -> int:
     slot = parse_integer(arg)
     if not 0 <= slot <= LAST_SLOT:
-        raise CommandError(refusal)
+        raise CommandError(error_message)
     return slot
 
 

@@ -1,7 +1,5 @@
 """Diagnostic commands: SLOWLOG, LATENCY, MEMORY and MONITOR."""
 
-from collections.abc import Iterable
-
 from runtime.memory import release_free_memory
 from services.cache.arguments import parse_integer
 from services.cache.commands.info import peak_rss_bytes, resident_bytes
@@ -20,9 +18,11 @@ def slowlog_get(session: Session, argv: Argv) -> Reply:
     if count < -1:
         raise CommandError("ERR count should be greater than or equal to -1")
     entries = list(session.node.slow_log.entries)
+    if count >= 0:
+        entries = entries[:count]
     return [
-        [each.number, each.at_s, each.took_us, each.words, each.address.encode(), each.client_name]
-        for each in (entries if count < 0 else entries[:count])
+        [entry.number, entry.at_s, entry.took_us, entry.words, entry.address.encode(), entry.client_name]
+        for entry in entries
     ]
 
 
@@ -49,7 +49,8 @@ def latency_latest(session: Session, _: Argv) -> Reply:
 @command("LATENCY HISTORY", 3, _FLAGS, "server")
 def latency_history(session: Session, argv: Argv) -> Reply:
     """Returns the timestamps and durations of an event's latency spikes."""
-    return [list(each) for each in session.node.spikes.by_event.get(argv[2].decode("latin-1"), ())]
+    event = argv[2].decode("latin-1")
+    return [list(spike) for spike in session.node.spikes.by_event.get(event, ())]
 
 
 @command("LATENCY RESET", -2, _FLAGS, "server")
@@ -81,24 +82,26 @@ def latency_doctor(session: Session, _: Argv) -> Reply:
     node = session.node
     if not node.settings.get_int("latency-monitor-threshold"):
         return VerbatimString(b"Nothing is measured: CONFIG SET latency-monitor-threshold <milliseconds> begins.\n")
-    lines = [
-        f"{event}: {len(times)} spikes, {sum(took_ms for _, took_ms in times) // len(times)} ms on average, "
-        f"{node.spikes.longest_ms[event]} ms at most."
-        for event, times in node.spikes.by_event.items()
-    ]
-    return VerbatimString("\n".join([*(lines or ["Nothing took longer than latency-monitor-threshold."]), ""]).encode())
+    lines = []
+    for event, spikes in node.spikes.by_event.items():
+        average_ms = sum(took_ms for _, took_ms in spikes) // len(spikes)
+        longest_ms = node.spikes.longest_ms[event]
+        lines.append(f"{event}: {len(spikes)} spikes, {average_ms} ms on average, {longest_ms} ms at most.\n")
+    report = "".join(lines) or "Nothing took longer than latency-monitor-threshold.\n"
+    return VerbatimString(report.encode())
 
 
 @command("LATENCY HISTOGRAM", -2, _FLAGS, "server")
 def latency_histogram(session: Session, argv: Argv) -> Reply:
     """Returns a cumulative latency histogram per command. Only a sample of the fast calls is timed."""
     usages = session.keyspace.statistics.usages
-    names: Iterable[str] = sorted(usages)
+    names = sorted(usages)
     if len(argv) > 2:
-        requested = [word.lower().decode("latin-1") for word in argv[2:]]
-        names = [
-            each for name in requested for each in (name, *(f"{name}|{inner}" for inner in SUBCOMMANDS.get(name, ())))
-        ]
+        names = []
+        for word in argv[2:]:
+            name = word.lower().decode("latin-1")
+            names.append(name)
+            names += [f"{name}|{subcommand}" for subcommand in SUBCOMMANDS.get(name, ())]
     return {
         name.encode(): {b"calls": usages[name].calls, b"histogram_usec": dict(usages[name].cumulative_histogram())}  # type: ignore[arg-type]  # Redis has integers there.
         for name in names
@@ -109,8 +112,10 @@ def latency_histogram(session: Session, argv: Argv) -> Reply:
 @command("MEMORY USAGE", -3, "readonly", "server", keys=(2, 2, 1))
 def memory_usage(session: Session, argv: Argv) -> Reply:
     """Estimates the bytes that a key counts toward maxmemory; SAMPLES is ignored."""
-    if len(argv) > 3 and (len(argv) != 5 or argv[3].upper() != b"SAMPLES" or parse_integer(argv[4]) < 0):
-        raise CommandError(SYNTAX)
+    if len(argv) > 3:
+        is_samples_option = len(argv) == 5 and argv[3].upper() == b"SAMPLES"
+        if not is_samples_option or parse_integer(argv[4]) < 0:
+            raise CommandError(SYNTAX)
     value = session.database.peek(argv[2])
     return None if value is None else KEY_BYTES + len(argv[2]) + estimated_size(value)
 

@@ -39,6 +39,7 @@ class _ExportState:
     options: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
     """The REPLCONF options that each client has set for its next SYNC, by client ID."""
     task: "asyncio.Task[None] | None" = None
+    """The task of the current or last export. A node runs one export at a time."""
 
 
 _exports: "WeakKeyDictionary[NodeBase, _ExportState]" = WeakKeyDictionary()
@@ -50,7 +51,10 @@ def configure_sync(session: Session, argv: Argv) -> Reply:
     if len(argv) % 2 == 0:
         raise CommandError(SYNTAX)
     exports = _exports.setdefault(session.node, _ExportState())
-    exports.options = {client: each for client, each in exports.options.items() if client in session.node.sessions}
+    # Drop the options of disconnected clients.
+    exports.options = {
+        client: options for client, options in exports.options.items() if client in session.node.sessions
+    }
     options = exports.options.setdefault(session.id, {})
     for name, value in zip(map(bytes.lower, argv[1::2]), map(bytes.lower, argv[2::2]), strict=True):
         if name == b"ack":
@@ -90,22 +94,29 @@ def _on_export_done(session: Session, task: "asyncio.Task[None]", reply: "asynci
         session.close()
 
 
-async def _send_rdb(session: Session, only: bytes | None, reply: "asyncio.Future[Reply]") -> None:
-    """Streams the RDB file between two random EOF markers, because its size is not known in advance."""
+async def _send_rdb(session: Session, rdb_filter: bytes | None, reply: "asyncio.Future[Reply]") -> None:
+    """Streams the RDB file between two random EOF markers, because its size is not known in advance.
+
+    `rdb_filter` is the `rdb-filter-only` option: None sends everything, `functions` sends only the function libraries,
+    and an empty value sends an empty file.
+    """
+    includes_keys = rdb_filter is None
+    includes_functions = rdb_filter != b""
     node = session.node
     while node.busy_script is not None or node.is_partly_applied:  # noqa: ASYNC110  # The view must not split a script.
         await asyncio.sleep(POLL_INTERVAL_S)
     node.keyspace.update_time()
-    has_field_deadlines = only is None and any(map(_has_field_deadlines, node.keyspace.databases))
+    has_field_deadlines = includes_keys and any(map(_has_field_deadlines, node.keyspace.databases))
     header = [encode_header(VERSION_7_4 if has_field_deadlines else VERSION_7_0)]
-    header += map(encode_library, library_sources(node) if only != b"" else ())
+    if includes_functions:
+        header += map(encode_library, library_sources(node))
     keys = KeyspaceSnapshot(node.keyspace)
     now_ms = node.keyspace.now_ms
-    mark = node.random.bytes(20).hex().encode()
+    eof_marker = node.random.bytes(20).hex().encode()
     try:
         checksum = b""
-        await _write_chunk(session, b"$EOF:%b\r\n" % mark)
-        for chunk in _rdb_chunks(header, keys if only is None else None, now_ms):
+        await _write_chunk(session, b"$EOF:%b\r\n" % eof_marker)
+        for chunk in _rdb_chunks(header, keys if includes_keys else None, now_ms):
             for start in range(0, len(chunk), WRITE_BYTES_MAX):
                 part = chunk[start : start + WRITE_BYTES_MAX]
                 checksum = crc64(part, checksum)
@@ -113,16 +124,18 @@ async def _send_rdb(session: Session, only: bytes | None, reply: "asyncio.Future
     finally:
         keys.close()
     if not reply.done():
-        reply.set_result(EncodedReply(checksum + mark))
+        reply.set_result(EncodedReply(checksum + eof_marker))
 
 
 def _has_field_deadlines(database: Database) -> bool:
     """Returns whether any hash has expiring fields. Checks the values, because the expiry index can be stale."""
-    return bool(database.field_deadlines) and any(
-        type(database.bucket_of(key).get(key)) is ExpiringHash
-        for _, bucket in buckets.distinct_buckets(database.field_deadlines.buckets)
-        for key in bucket.positions
-    )
+    if not database.field_deadlines:
+        return False
+    for _, bucket in buckets.distinct_buckets(database.field_deadlines.buckets):
+        for key in bucket.positions:
+            if type(database.bucket_of(key).get(key)) is ExpiringHash:
+                return True
+    return False
 
 
 async def _write_chunk(session: Session, data: bytes) -> None:
@@ -142,14 +155,14 @@ def _rdb_chunks(header: Sequence[bytes], keys: KeyspaceSnapshot | None, now_ms: 
             if database != selected:
                 selected = database
                 chunk += encode_select_db(database)
-            kind, *parts = encode_value_parts(value)
-            chunk += encode_key_prefix(key, deadline_ms, kind[0])
-            chunk += b"".join(parts[:-1])
-            if len(parts[-1]) >= CHUNK_BYTES:
-                yield from (bytes(chunk), bytes(parts[-1]))  # This copies only a mutable string, and before yielding.
+            type_byte, *leading_parts, last_part = encode_value_parts(value)
+            chunk += encode_key_prefix(key, deadline_ms, type_byte[0])
+            chunk += b"".join(leading_parts)
+            if len(last_part) >= CHUNK_BYTES:
+                yield from (bytes(chunk), bytes(last_part))  # This copies only a mutable string, and before yielding.
                 chunk = bytearray()
                 continue
-            chunk += parts[-1]
+            chunk += last_part
             if len(chunk) >= CHUNK_BYTES:
                 yield bytes(chunk)
                 chunk = bytearray()

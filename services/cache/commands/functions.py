@@ -26,16 +26,16 @@ _libraries: "WeakKeyDictionary[object, Libraries]" = WeakKeyDictionary()
 
 
 def _function_libraries_of(session: Session) -> Libraries:
-    found = _libraries.get(session.node)
-    if found is None:
-        found = _libraries[session.node] = Libraries(VERSION)
-    return found
+    libraries = _libraries.get(session.node)
+    if libraries is None:
+        libraries = _libraries[session.node] = Libraries(VERSION)
+    return libraries
 
 
 def library_sources(node: NodeBase) -> list[bytes]:
     """Returns the source code of all function libraries, for a snapshot."""
-    found = _libraries.get(node)
-    return [library.code for library in found.by_name.values()] if found is not None else []
+    libraries = _libraries.get(node)
+    return [library.code for library in libraries.by_name.values()] if libraries is not None else []
 
 
 def clear_libraries(node: NodeBase) -> bool:
@@ -45,7 +45,10 @@ def clear_libraries(node: NodeBase) -> bool:
 
 def is_read_only_script(session: Session, command: Command, argv: Argv) -> bool:
     """Returns whether an EVAL, EVALSHA or FCALL call is declared not to write."""
-    return "readonly" in command.flags or "no-writes" in (declared_script_flags(session, command, argv) or ())
+    if "readonly" in command.flags:
+        return True
+    flags = declared_script_flags(session, command, argv)
+    return flags is not None and "no-writes" in flags
 
 
 def is_denied_on_oom(session: Session, command: Command, argv: Argv) -> bool:
@@ -140,7 +143,8 @@ def restore_libraries(session: Session, argv: Argv) -> Reply:
         codes = decode_function_dump(argv[2])
     except MalformedRdb as fault:
         raise CommandError(f"ERR {fault}") from None
-    if session.is_in_cluster_mode and policy == b"APPEND" and {*codes} <= {*library_sources(session.node)}:
+    may_be_repeated = session.is_in_cluster_mode and policy == b"APPEND"
+    if may_be_repeated and set(codes).issubset(library_sources(session.node)):
         return "OK"
     for code in codes:
         restored.load(code, replaces=policy == b"REPLACE", quote="", is_stored=not session.id)
@@ -166,19 +170,21 @@ def list_libraries(session: Session, argv: Argv) -> Reply:
             raise CommandError("ERR library name argument was not given")
         else:
             raise CommandError(f"ERR Unknown argument {option.decode('utf-8', 'surrogateescape')}")
-    known = _function_libraries_of(session).by_name.values()
-    return [
-        _describe_library(library, has_code=has_code) for library in known if matches is None or matches(library.name)
-    ]
+    libraries = list(_function_libraries_of(session).by_name.values())
+    if matches is not None:
+        libraries = [library for library in libraries if matches(library.name)]
+    return [_describe_library(library, has_code=has_code) for library in libraries]
 
 
 def _describe_library(library: Library, *, has_code: bool) -> Reply:
     functions: list[Reply] = [
-        {b"name": each.name, b"description": each.description, b"flags": SetReply(each.flags)}
-        for each in library.functions
+        {b"name": function.name, b"description": function.description, b"flags": SetReply(function.flags)}
+        for function in library.functions
     ]
     fields: dict[bytes, Reply] = {b"library_name": library.name, b"engine": b"LUA", b"functions": functions}
-    return fields | {b"library_code": library.code} if has_code else fields
+    if has_code:
+        fields[b"library_code"] = library.code
+    return fields
 
 
 @command("FUNCTION STATS", 2, "noscript allow_busy", "scripting")

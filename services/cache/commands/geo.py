@@ -71,11 +71,11 @@ def geopos(session: Session, argv: Argv) -> Reply:
     ]
 
 
-def _format_coordinates(session: Session, place: Sequence[float]) -> Reply:
+def _format_coordinates(session: Session, coordinates: Sequence[float]) -> Reply:
     """Formats coordinates with Redis's precision in RESP2, or as doubles in RESP3."""
     if session.protocol == 3:
-        return place
-    return [f"{degrees:.17f}".rstrip("0").rstrip(".").encode() for degrees in place]
+        return coordinates
+    return [f"{degrees:.17f}".rstrip("0").rstrip(".").encode() for degrees in coordinates]
 
 
 @command("GEOHASH", -2, "readonly", "geo", keys=(1, 1, 1))
@@ -106,16 +106,25 @@ def geodist(session: Session, argv: Argv) -> Reply:
 
 @dataclass(slots=True)
 class _SearchArguments:
-    place: tuple[float, float] | None = None
+    """The parsed arguments of GEOSEARCH and GEORADIUS."""
+
+    center: tuple[float, float] | None = None
+    """The longitude and latitude of the center, or None until they are parsed."""
     width_m: float | None = None
+    """The width of the box or the diameter of the circle, or None until a shape is parsed."""
     height_m: float | None = None
+    """The height of the box, or None for a circle."""
     unit_m: float = 1.0
-    shown: set[bytes] = field(default_factory=set)
+    with_options: set[bytes] = field(default_factory=set)
     """The requested options among WITHDIST, WITHHASH and WITHCOORD."""
     order: bytes = b""
+    """ASC, DESC, or empty if no order was requested."""
     count: int = 0
+    """The COUNT option, or 0 for no limit."""
     takes_any: bool = False
+    """Whether ANY was given, so that the search stops at the first `count` matches."""
     target: bytes | None = None
+    """The key in which to store the matches, or None to return them."""
     stores_distance: bool = False
 
     def parse_radius(self, radius_word: bytes, unit_word: bytes) -> None:
@@ -137,7 +146,7 @@ class _SearchArguments:
     def parse_common_option(self, option: bytes, rest: list[bytes]) -> bool:
         """Parses an option common to all searches. Returns False for any other option."""
         if option in (b"WITHDIST", b"WITHHASH", b"WITHCOORD"):
-            self.shown.add(option)
+            self.with_options.add(option)
         elif option in (b"ASC", b"DESC"):
             self.order = option
         elif option == b"ANY":
@@ -161,29 +170,31 @@ def _run_search(session: Session, key: bytes, search: _SearchArguments, event: s
     if search.takes_any and not search.count:
         raise CommandError("ERR the ANY argument requires COUNT argument")
     value = session.database.get_typed(key, SortedSet)
-    found = [] if value is None else _find_matches(value, search)
+    matches = [] if value is None else _find_matches(value, search)
     if search.target is not None:
-        scores = (
-            (member, distance / search.unit_m if search.stores_distance else score) for distance, member, score in found
-        )
+        if search.stores_distance:
+            scores = ((member, distance_m / search.unit_m) for distance_m, member, _ in matches)
+        else:
+            scores = ((member, score) for _, member, score in matches)
         session.database.replace(search.target, SortedSet.from_pairs(scores), "z", event)
-        return len(found)
-    if not search.shown:
-        return [member for _, member, _ in found]
-    return [_format_match(session, search, *each) for each in found]
+        return len(matches)
+    if not search.with_options:
+        return [member for _, member, _ in matches]
+    return [_format_match(session, search, *match) for match in matches]
 
 
 def _find_matches(value: SortedSet, search: _SearchArguments) -> list[tuple[float, bytes, float]]:
     """Returns (distance, member, score) for the members in the area, sorted and limited as requested."""
-    assert search.place is not None
+    assert search.center is not None
     assert search.width_m is not None
-    area = SearchArea(*search.place, search.width_m, search.height_m)
-    found = list(islice(_members_in_area(value, area), search.count if search.takes_any else None))
+    area = SearchArea(*search.center, search.width_m, search.height_m)
+    scan_limit = search.count if search.takes_any else None
+    matches = list(islice(_members_in_area(value, area), scan_limit))
     if search.order == b"DESC":
-        return nlargest(search.count or len(found), found)
+        return nlargest(search.count or len(matches), matches)
     if search.order or (search.count and not search.takes_any):
-        return nsmallest(search.count or len(found), found)
-    return found
+        return nsmallest(search.count or len(matches), matches)
+    return matches
 
 
 def _members_in_area(value: SortedSet, area: SearchArea) -> Iterator[tuple[float, bytes, float]]:
@@ -197,11 +208,11 @@ def _members_in_area(value: SortedSet, area: SearchArea) -> Iterator[tuple[float
 
 def _format_match(session: Session, search: _SearchArguments, distance_m: float, member: bytes, score: float) -> Reply:
     parts: list[Reply] = [member]
-    if b"WITHDIST" in search.shown:
+    if b"WITHDIST" in search.with_options:
         parts.append(b"%.4f" % (distance_m / search.unit_m))
-    if b"WITHHASH" in search.shown:
+    if b"WITHHASH" in search.with_options:
         parts.append(int(score))
-    if b"WITHCOORD" in search.shown:
+    if b"WITHCOORD" in search.with_options:
         parts.append(_format_coordinates(session, geohash.decode(score)))
     return parts
 
@@ -211,35 +222,36 @@ def _format_match(session: Session, search: _SearchArguments, distance_m: float,
 def geosearch(session: Session, argv: Argv) -> Reply:
     """Returns the members in a circle or box; GEOSEARCHSTORE stores them and returns their number."""
     search = _SearchArguments()
-    called = argv[0].decode()
-    if called.upper().endswith("STORE"):
+    command_name = argv[0].decode()
+    if command_name.upper().endswith("STORE"):
         search.target = argv[1]
         argv = argv[1:]
     key = argv[1]
-    rest = list(argv[:1:-1])
+    rest = list(argv[:1:-1])  # The arguments after the key, reversed so that `pop` returns them in order.
     _require_sorted_set(session, key)
     while rest:
         option = rest.pop().upper()
+        has_circle = search.width_m is not None and search.height_m is None
         if search.parse_common_option(option, rest):
             continue
         if option == b"STOREDIST" and search.target is not None:
             search.stores_distance = True
-        elif option == b"FROMMEMBER" and rest and search.place is None:
-            search.place = _member_coordinates(session, key, rest.pop())
-        elif option == b"FROMLONLAT" and len(rest) > 1 and search.place is None:
-            search.place = _parse_coordinates(rest.pop(), rest.pop())
+        elif option == b"FROMMEMBER" and rest and search.center is None:
+            search.center = _member_coordinates(session, key, rest.pop())
+        elif option == b"FROMLONLAT" and len(rest) > 1 and search.center is None:
+            search.center = _parse_coordinates(rest.pop(), rest.pop())
         elif option == b"BYRADIUS" and len(rest) > 1 and search.height_m is None:
             search.parse_radius(rest.pop(), rest.pop())
-        elif option == b"BYBOX" and len(rest) > 2 and (search.width_m is None or search.height_m is not None):
+        elif option == b"BYBOX" and len(rest) > 2 and not has_circle:
             search.parse_box(rest.pop(), rest.pop(), rest.pop())
         else:
             raise CommandError(SYNTAX)
-    if search.target is not None and search.shown:
+    if search.target is not None and search.with_options:
         raise CommandError("ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
-    if search.place is None:
-        raise CommandError(f"ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {called}")
+    if search.center is None:
+        raise CommandError(f"ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {command_name}")
     if search.width_m is None:
-        raise CommandError(f"ERR exactly one of BYRADIUS and BYBOX can be specified for {called}")
+        raise CommandError(f"ERR exactly one of BYRADIUS and BYBOX can be specified for {command_name}")
     return _run_search(session, key, search, "geosearchstore")
 
 
@@ -248,9 +260,11 @@ def _georadius_keys(argv: Argv) -> list[bytes]:
     keys = [argv[1]]
     options = iter(argv[5:])
     for option in options:
-        # The target is consumed here, because a key can be named STORE.
-        if option.upper() in (b"STORE", b"STOREDIST") and (target := next(options, None)) is not None:
-            keys[1:] = [target]
+        if option.upper() in (b"STORE", b"STOREDIST"):
+            # The target is consumed here, because a key can be named STORE.
+            target = next(options, None)
+            if target is not None:
+                keys[1:] = [target]
     return keys
 
 
@@ -262,10 +276,14 @@ def georadius(session: Session, argv: Argv) -> Reply:
     """Returns the members within a radius of a coordinate or member."""
     name = argv[0].upper()
     _require_sorted_set(session, argv[1])
-    begin = 5 if b"BYMEMBER" in name else 6  # Options follow the center, the radius and its unit.
-    search = _SearchArguments(
-        _parse_coordinates(argv[2], argv[3]) if begin == 6 else _member_coordinates(session, argv[1], argv[2])
-    )
+    # The options follow the center, the radius and its unit.
+    if b"BYMEMBER" in name:
+        center = _member_coordinates(session, argv[1], argv[2])
+        begin = 5
+    else:
+        center = _parse_coordinates(argv[2], argv[3])
+        begin = 6
+    search = _SearchArguments(center)
     search.parse_radius(argv[begin - 2], argv[begin - 1])
     rest = list(argv[: begin - 1 : -1])
     while rest:
@@ -276,7 +294,7 @@ def georadius(session: Session, argv: Argv) -> Reply:
             raise CommandError(SYNTAX)
         search.target = rest.pop()
         search.stores_distance = option == b"STOREDIST"
-    if search.target is not None and search.shown:
+    if search.target is not None and search.with_options:
         raise CommandError(
             "ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
         )

@@ -50,11 +50,13 @@ def expire(session: Session, argv: Argv) -> Reply:
     replies = list[int]()
     accepted = dict[bytes, None]()
     for field in fields:
-        if value is None or field not in value or (is_past and field in accepted):
+        # A field can be listed twice. Its second occurrence sees the effect of the first.
+        is_deleted = is_past and field in accepted
+        if value is None or field not in value or is_deleted:
             replies.append(_NO_FIELD)
-        elif _is_condition_met(
-            condition, deadline_ms if field in accepted else _field_deadline(value, field), deadline_ms
-        ):
+            continue
+        current_ms = deadline_ms if field in accepted else _field_deadline(value, field)
+        if _is_condition_met(condition, current_ms, deadline_ms):
             accepted[field] = None
             replies.append(_DELETED if is_past else _CHANGED)
         else:
@@ -67,7 +69,11 @@ def expire(session: Session, argv: Argv) -> Reply:
 def _is_condition_met(condition: bytes, current_ms: int | None, new_ms: int) -> bool:
     if current_ms is None:
         return condition not in {b"XX", b"GT"}
-    return {b"NX": False, b"GT": new_ms > current_ms, b"LT": new_ms < current_ms}.get(condition, True)
+    if condition == b"GT":
+        return new_ms > current_ms
+    if condition == b"LT":
+        return new_ms < current_ms
+    return condition != b"NX"
 
 
 @command("HTTL", -5, "readonly fast", "hash", keys=(1, 1, 1))
@@ -84,9 +90,12 @@ def get_field_expiration(session: Session, argv: Argv) -> Reply:
     for field in _parse_fields(argv):
         if value is None or field not in value:
             replies.append(_NO_FIELD)
+            continue
+        deadline_ms = _field_deadline(value, field)
+        if deadline_ms is None:
+            replies.append(_NO_DEADLINE)
         else:
-            deadline_ms = _field_deadline(value, field)
-            replies.append(_NO_DEADLINE if deadline_ms is None else (deadline_ms - since_ms + unit_ms - 1) // unit_ms)
+            replies.append((deadline_ms - since_ms + unit_ms - 1) // unit_ms)  # Rounds up.
     return replies
 
 
@@ -138,21 +147,22 @@ def set_fields_with_expiry(session: Session, argv: Argv) -> Reply:
     fields = options.cells[::2]
     deadline_ms = options.deadline_ms
     value = get_hash_for_write(session, key, fields)
-    must_exist = options.condition == b"FXX"
-    if options.condition and any((value is not None and field in value) is not must_exist for field in fields):
+    if options.condition == b"FXX" and (value is None or any(field not in value for field in fields)):
+        return 0
+    if options.condition == b"FNX" and value is not None and any(field in value for field in fields):
         return 0
     if deadline_ms is not None and deadline_ms > session.keyspace.now_ms:
         require_field_ttl_support(session)
-    kept = dict[int, list[bytes]]()
+    fields_by_kept_deadline = dict[int, list[bytes]]()
     if type(value) is ExpiringHash and options.expiration == b"KEEPTTL":
         for field in fields:
             if (kept_ms := value.deadline_ms(field)) is not None:
-                kept.setdefault(kept_ms, []).append(field)
+                fields_by_kept_deadline.setdefault(kept_ms, []).append(field)
     put_fields(session.database, key, value, options.cells)
     session.keyspace.rewrites.append((b"HSET", key, *options.cells))
     stored = session.database.bucket_of(key)[key]
     assert isinstance(stored, Hash)
-    for kept_ms, names in kept.items():
+    for kept_ms, names in fields_by_kept_deadline.items():
         stored = _set_deadlines(session, key, stored, names, kept_ms)
     if deadline_ms is not None:
         _expire_fields(session, key, stored, fields, deadline_ms)
@@ -292,7 +302,7 @@ class _HashExOptions:
 def _parse_options(session: Session, argv: Argv, *, is_set: bool) -> _HashExOptions:
     options = _HashExOptions()
     position = 2
-    flag = b"KEEPTTL" if is_set else b"PERSIST"
+    untimed_option = b"KEEPTTL" if is_set else b"PERSIST"
     while position < len(argv):
         option = argv[position].upper()
         if option == b"FIELDS":
@@ -302,11 +312,13 @@ def _parse_options(session: Session, argv: Argv, *, is_set: bool) -> _HashExOpti
                 raise CommandError(f"ERR wrong number of arguments for '{argv[0].decode().lower()}' command")
             options.cells = _parse_fields_at(argv, position, 2 if is_set else 1, "ERR invalid number of fields")
             position += 1 + len(options.cells)
-        elif option in _EXPIRY_OPTIONS or option == flag:
+        elif option in _EXPIRY_OPTIONS or option == untimed_option:
             if options.expiration:
-                raise CommandError(f"ERR Only one of EX, PX, EXAT, PXAT or {flag.decode()} arguments can be specified")
+                raise CommandError(
+                    f"ERR Only one of EX, PX, EXAT, PXAT or {untimed_option.decode()} arguments can be specified"
+                )
             options.expiration = option
-            if option != flag:
+            if option != untimed_option:
                 position += 1
                 if position == len(argv):
                     raise CommandError("ERR missing expire time")

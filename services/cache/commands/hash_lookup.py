@@ -23,12 +23,8 @@ def get_hash_for_read(session: Session, key: bytes, fields: Sequence[bytes] | No
     expired = _expired_fields(value, fields, keyspace.now_ms)
     if not expired:
         return value
-    if (
-        session.may_wait
-        and session.node.is_primary
-        and not keyspace.is_expiry_paused
-        and keyspace.is_key_writable(database, key)
-    ):
+    may_change_keys = session.may_wait and session.node.is_primary and not keyspace.is_expiry_paused
+    if may_change_keys and keyspace.is_key_writable(database, key):
         return keyspace.expire_fields(database, key, value, expired)
     if fields is None:
         visible = value.copy()
@@ -61,4 +57,9 @@ def _expired_fields(value: ExpiringHash, fields: Sequence[bytes] | None, now_ms:
         return []
     if fields is None:
         return value.expired_fields(now_ms)
-    return [field for field in dict.fromkeys(fields) if (ms := value.deadline_ms(field)) is not None and ms <= now_ms]
+    expired = []
+    for field in dict.fromkeys(fields):
+        deadline_ms = value.deadline_ms(field)
+        if deadline_ms is not None and deadline_ms <= now_ms:
+            expired.append(field)
+    return expired

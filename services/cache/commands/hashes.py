@@ -104,9 +104,14 @@ def put_fields(database: Database, key: bytes, value: Hash | None, cells: Sequen
         added = len(given)
     else:
         put = _get_or_create(database, key, value).put
-        added = sum([put(cells[index], cells[index + 1]) is None for index in range(0, len(cells), 2)])
-        if type(value) is ExpiringHash and sum(map(value.deadlines.remove, cells[::2])):
-            database.reindex_field_deadlines(key, value)
+        added = 0
+        for index in range(0, len(cells), 2):
+            if put(cells[index], cells[index + 1]) is None:
+                added += 1
+        if type(value) is ExpiringHash:
+            removed_deadlines = sum(map(value.deadlines.remove, cells[::2]))
+            if removed_deadlines:
+                database.reindex_field_deadlines(key, value)
     database.notify_key_changed(key, "h", "hset")
     return added
 

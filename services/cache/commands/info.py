@@ -41,7 +41,7 @@ def _server_section(node: NodeBase) -> Fields:
 
 def _clients_section(node: NodeBase) -> Fields:
     # XREADGROUP also unblocks when its key is deleted.
-    by_groups = [waiting for waiting in node.waiting.values() if waiting.words[0].upper() == b"XREADGROUP"]
+    group_readers = [waiting for waiting in node.waiting.values() if waiting.words[0].upper() == b"XREADGROUP"]
     return {
         "connected_clients": len(node.sessions),
         "cluster_connections": 0,
@@ -52,7 +52,7 @@ def _clients_section(node: NodeBase) -> Fields:
         "watching_clients": sum(bool(session.watched) for session in node.sessions.values()),
         "total_watched_keys": len(node.keyspace.watchers),
         "total_blocking_keys": len(node.keyspace.blocked_keys),
-        "total_blocking_keys_on_nokey": len({place for waiting in by_groups for place in waiting.places}),
+        "total_blocking_keys_on_nokey": len({place for waiting in group_readers for place in waiting.places}),
     }
 
 
@@ -83,14 +83,16 @@ def _memory_section(node: NodeBase) -> Fields:
 
 def peak_rss_bytes() -> int:
     """Returns the peak RSS of the process."""
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss << 10
+    peak_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    return peak_kib * 1024
 
 
 def resident_bytes() -> int:
     """Returns the current RSS of the process, or the peak RSS if that is unavailable."""
     try:
-        with open("/proc/self/statm", "rb") as kernel:  # noqa: PTH123  # Not a disk file.
-            return int(kernel.read().split()[1]) * resource.getpagesize()
+        with open("/proc/self/statm", "rb") as statm:  # noqa: PTH123  # Not a disk file.
+            resident_pages = int(statm.read().split()[1])
+            return resident_pages * resource.getpagesize()
     except OSError:
         return peak_rss_bytes()
 
@@ -146,7 +148,7 @@ def _stats_section(node: NodeBase) -> Fields:
         "tracking_total_keys": len(node.tracker.readers),
         "tracking_total_items": sum(map(len, node.tracker.readers.values())),
         "tracking_total_prefixes": len(node.tracker.prefixes),
-        **{f"acl_access_denied_{name}": counts.denied[what] for name, what in _DENIED.items()},
+        **{f"acl_access_denied_{name}": counts.denied[reason] for name, reason in _DENIED.items()},
     }
 
 
@@ -170,7 +172,9 @@ def _commandstats_section(node: NodeBase) -> Fields:
 
 def _latencystats_section(node: NodeBase) -> Fields:
     return {
-        f"latency_percentiles_usec_{name}": ",".join(f"p{part:g}={usage.percentile(part)}" for part in (50, 99, 99.9))
+        f"latency_percentiles_usec_{name}": ",".join(
+            f"p{percent:g}={usage.percentile(percent)}" for percent in (50, 99, 99.9)
+        )
         for name, usage in sorted(node.keyspace.statistics.usages.items())
         if usage.timed and node.settings.get_text("latency-tracking") == b"yes"
     }
@@ -185,6 +189,7 @@ def _keyspace_section(node: NodeBase) -> Fields:
 
 
 _DENIED = {"auth": "auth", "cmd": "command", "key": "key", "channel": "channel"}
+"""The reasons for an ACL denial, by the suffix of their INFO field."""
 _NOT_BY_DEFAULT = {"commandstats", "latencystats"}
 SECTIONS: dict[str, Callable[[NodeBase], Fields]] = {
     "server": _server_section,
@@ -209,8 +214,10 @@ def _section_fields(session: Session, name: str) -> Fields:
     view = session.cluster
     if view is not None and name == "replication":
         return replication_info_fields(node, "cluster")
-    if view is not None and name == "server" and (own := view.topology.endpoint(view.topology.own_id, "cluster")):
-        return {**_server_section(node), "tcp_port": own.port}
+    if view is not None and name == "server":
+        endpoint = view.topology.endpoint(view.topology.own_id, "cluster")
+        if endpoint:
+            return {**_server_section(node), "tcp_port": endpoint.port}
     return SECTIONS[name](node)
 
 
@@ -222,11 +229,9 @@ def info(session: Session, argv: Argv) -> Reply:
         wanted |= SECTIONS.keys() - _NOT_BY_DEFAULT
     if wanted & {"all", "everything"}:
         wanted |= SECTIONS.keys()
-    return VerbatimString(
-        "\r\n".join(
-            f"# {name.capitalize()}\r\n"
-            + "".join(f"{field}:{value}\r\n" for field, value in _section_fields(session, name).items())
-            for name in SECTIONS
-            if name in wanted
-        ).encode()
-    )
+    sections = []
+    for name in SECTIONS:
+        if name in wanted:
+            lines = [f"{field}:{value}\r\n" for field, value in _section_fields(session, name).items()]
+            sections.append(f"# {name.capitalize()}\r\n" + "".join(lines))
+    return VerbatimString("\r\n".join(sections).encode())

@@ -24,15 +24,18 @@ def _top_level_commands() -> list[Command]:
 
 def _describe_command(entry: Command) -> Reply:
     """Returns a command's COMMAND entry. Keys are given as first, last and step, without key specifications."""
+    flags = entry.flags
+    if entry.find_keys is not None:
+        flags |= {"movablekeys"}
     return [
         entry.name.encode(),
         entry.arity,
-        sorted(entry.flags | ({"movablekeys"} if entry.find_keys is not None else set())),
+        sorted(flags),
         *entry.keys,
         [f"@{category}" for category in sorted(entry.categories)],
-        [],
-        [],
-        [_describe_command(inner) for inner in SUBCOMMANDS.get(entry.name, {}).values()],
+        [],  # Tips.
+        [],  # Key specifications.
+        [_describe_command(subcommand) for subcommand in SUBCOMMANDS.get(entry.name, {}).values()],
     ]
 
 
@@ -58,9 +61,11 @@ def command_info(session: Session, argv: Argv) -> Reply:
 
 
 def _command_by_name(name: bytes) -> Command | None:
-    container, _, inner = name.lower().partition(b"|")
-    entry = COMMANDS.get(container)
-    return SUBCOMMANDS.get(container.decode("latin-1"), {}).get(inner.decode("latin-1")) if inner else entry
+    container, _, subcommand = name.lower().partition(b"|")
+    if not subcommand:
+        return COMMANDS.get(container)
+    subcommands = SUBCOMMANDS.get(container.decode("latin-1"), {})
+    return subcommands.get(subcommand.decode("latin-1"))
 
 
 @command("COMMAND DOCS", -2, "loading stale", "server")
@@ -71,14 +76,14 @@ def command_docs(_: Session, argv: Argv) -> Reply:
 
 
 def _build_command_docs(entries: Iterable[Command]) -> dict[bytes, Reply]:
-    found: dict[bytes, Reply] = {}
+    documents: dict[bytes, Reply] = {}
     for entry in entries:
         summary = (entry.run.__doc__ or "").splitlines()[0]
         document: dict[bytes, Reply] = {b"summary": summary.encode(), b"group": entry.group.replace("_", "-").encode()}
         if entry.name in SUBCOMMANDS:
             document[b"subcommands"] = _build_command_docs(SUBCOMMANDS[entry.name].values())
-        found[entry.name.encode()] = document
-    return found
+        documents[entry.name.encode()] = document
+    return documents
 
 
 @command("COMMAND LIST", -2, "loading stale", "server")
@@ -120,6 +125,7 @@ def _keys_with_flags(argv: Argv) -> list[tuple[bytes, str]]:
         raise CommandError("ERR Invalid command specified")
     if not entry.words_min <= len(argv) - 2 <= entry.words_max:
         raise CommandError("ERR Invalid number of arguments specified for command")
-    if not entry.keys[0] and entry.find_keys is None:
+    first_key_position, _, _ = entry.keys
+    if not first_key_position and entry.find_keys is None:
         raise CommandError("ERR The command has no key arguments")
     return keys_with_access_flags(entry, argv[2:])

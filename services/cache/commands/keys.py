@@ -18,6 +18,8 @@ _SCANNED_KEYS_MAX = 4096
 """SCAN splits a slot with more keys than this across several calls."""
 _CHECKSUMS = 1 << 32
 """The number of distinct CRC-32 values."""
+_RANDOM_SLOT_ATTEMPTS = 256
+"""The number of random slots that RANDOMKEY tries before it lists all keys."""
 
 
 @command("DEL", -2, "write", "generic", keys=(1, -1, 1))
@@ -83,22 +85,23 @@ def scan(session: Session, argv: Argv) -> Reply:
     options = ScanOptions.parse(argv[2:], b"TYPE")
     database = session.database
     candidates = list[bytes]()
-    number = cursor % SLOTS if session.lists_all_keys else SLOTS
+    slot_number = cursor % SLOTS if session.lists_all_keys else SLOTS
     first_checksum = cursor // SLOTS
-    while number < SLOTS and len(candidates) < options.count:
-        slot = database.slots[number]
-        slots = slots_sharing_bucket(database.slots, number)
+    while slot_number < SLOTS and len(candidates) < options.count:
+        slot = database.slots[slot_number]
+        slots = slots_sharing_bucket(database.slots, slot_number)
         if len(slot) <= _SCANNED_KEYS_MAX:
             candidates += slot
         else:
+            # Take the share of the checksum space that holds about _SCANNED_KEYS_MAX of the slot's keys.
             end_checksum = first_checksum + _CHECKSUMS * _SCANNED_KEYS_MAX // len(slot) + 1
             candidates += [key for key in slot if first_checksum <= crc32(key) < end_checksum]
             if end_checksum < _CHECKSUMS:
                 first_checksum = end_checksum
                 break
-        number = slots.stop
+        slot_number = slots.stop
         first_checksum = 0
-    next_cursor = first_checksum * SLOTS + number if number < SLOTS else 0
+    next_cursor = first_checksum * SLOTS + slot_number if slot_number < SLOTS else 0
     return [b"%d" % next_cursor, _filter_scanned_keys(database, candidates, options)]
 
 
@@ -121,8 +124,8 @@ def random_key(session: Session, _: Argv) -> Reply:
     """Returns a random key."""
     database = session.database
     random_integer = session.node.random.integer
-    if len(database) > SLOTS // 16:
-        for _attempt in range(256):
+    if len(database) > SLOTS // 16:  # With fewer keys, most random slots are empty.
+        for _attempt in range(_RANDOM_SLOT_ATTEMPTS):
             slot = database.slots[random_integer(0, SLOTS)]
             if slot:
                 key = next(islice(slot, random_integer(0, len(slot)), None))
@@ -139,18 +142,18 @@ def rename(session: Session, argv: Argv) -> Reply:
     database = session.database
     source = argv[1]
     target = argv[2]
-    is_new = argv[0].upper() == b"RENAMENX"
+    is_renamenx = argv[0].upper() == b"RENAMENX"
     value = database.lookup(source)
     if value is None:
         raise CommandError(NO_SUCH_KEY)
-    if source == target or (is_new and database.lookup(target) is not None):
-        return 0 if is_new else "OK"
+    if source == target or (is_renamenx and database.lookup(target) is not None):
+        return 0 if is_renamenx else "OK"
     deadline_ms = database.deadlines.get(source)
     database.remove(source)
     _overwrite_key(database, target, value, deadline_ms)
     database.notify_key_changed(source, "g", "rename_from")
     database.notify_key_changed(target, "g", "rename_to")
-    return 1 if is_new else "OK"
+    return 1 if is_renamenx else "OK"
 
 
 def _overwrite_key(database: Database, key: bytes, value: object, deadline_ms: int | None) -> None:

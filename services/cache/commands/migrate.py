@@ -35,9 +35,10 @@ class MigrateConnectionCache:
         """Returns a cached or new connection. Raises OSError."""
         cached = self.idle.pop(address, None)
         if cached is not None:
-            cached[1].cancel()
-            if not cached[0].is_lost:
-                return cached[0]
+            idle_client, close_timer = cached
+            close_timer.cancel()
+            if not idle_client.is_lost:
+                return idle_client
         assert node.net is not None
         _, client = await node.net.connect(Client, *address)
         assert isinstance(client, Client)
@@ -64,6 +65,7 @@ def cached_connection_count(node: NodeBase) -> int:
 
 
 def _extract_migrate_keys(argv: Argv) -> list[bytes]:
+    """Returns the key argument or, if that is empty, the keys after the KEYS option."""
     position = 6
     while position < len(argv) and not argv[3]:
         option = argv[position].upper()
@@ -78,13 +80,14 @@ def migrate(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Moves keys to another server, or copies them with COPY."""
     options = set[bytes]()
     setup_commands = list[Argv]()
-    rest = list(argv[:5:-1])
+    rest = list(argv[:5:-1])  # The options, reversed so that `pop` returns them in order.
     while rest:
         option = rest.pop().upper()
         if option in {b"COPY", b"REPLACE"}:
             options.add(option)
         elif option in AUTH_OPTION_ARITY and len(rest) >= AUTH_OPTION_ARITY[option]:
-            setup_commands = [[b"AUTH", *(rest.pop() for _ in range(AUTH_OPTION_ARITY[option]))]]
+            credentials = [rest.pop() for _ in range(AUTH_OPTION_ARITY[option])]
+            setup_commands = [[b"AUTH", *credentials]]
         elif option != b"KEYS":
             raise CommandError(SYNTAX)
         elif argv[3]:
@@ -92,14 +95,14 @@ def migrate(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
         else:
             rest.clear()
     timeout_ms = parse_integer(argv[5])
-    number = parse_integer(argv[4])
+    database_index = parse_integer(argv[4])
     keys = [key for key in dict.fromkeys(_extract_migrate_keys(argv)) if session.database.lookup(key) is not None]
     if not keys:
         return "NOKEY"
     if session.node.net is None or not session.may_wait:
         raise CommandError("ERR MIGRATE is not allowed in transactions and scripts")
     address = argv[1].decode("utf-8", "surrogateescape"), parse_integer(argv[2])
-    setup_commands.append([b"SELECT", b"%d" % number])
+    setup_commands.append([b"SELECT", b"%d" % database_index])
     timeout_s = (timeout_ms if timeout_ms > 0 else DEFAULT_TIMEOUT_MS) / 1000
     connections = _connections.setdefault(session.node, MigrateConnectionCache())
 
@@ -139,34 +142,36 @@ async def _transfer_keys(
     database = session.database
     watcher = Session(session.node, 0)
     watcher.database = database
-    ending = [b"REPLACE"] if b"REPLACE" in options else []
+    restore_options = [b"REPLACE"] if b"REPLACE" in options else []
     for _ in range(ATTEMPTS_MAX):
         session.keyspace.update_time()
         watch(watcher, [b"WATCH", *keys])
-        restored = []
+        restore_commands = []
         for key in keys:
             value = database.peek(key)
             deadline_ms = database.deadlines.get(key)
             if value is not None:
-                left_ms = 0 if deadline_ms is None else max(int(deadline_ms) - session.keyspace.now_ms, 1)
-                restored.append([b"RESTORE", key, b"%d" % left_ms, encode_dump(value), *ending])
+                ttl_ms = 0 if deadline_ms is None else max(int(deadline_ms) - session.keyspace.now_ms, 1)
+                restore_commands.append([b"RESTORE", key, b"%d" % ttl_ms, encode_dump(value), *restore_options])
         try:
-            replies = await client.execute_all(*setup_commands, *restored, within_s=timeout_s)
-            while node.busy_script is not None:  # noqa: ASYNC110  # That is rare.
+            replies = await client.execute_all(*setup_commands, *restore_commands, within_s=timeout_s)
+            while node.busy_script is not None:  # noqa: ASYNC110  # Slow scripts are rare.
                 await asyncio.sleep(POLL_INTERVAL_S)
             is_changed = watcher.is_watched_key_changed
         finally:
             watcher.unwatch_all()
-        taken = [
-            argv[1] for argv, reply in zip(restored, replies[len(setup_commands) :], strict=True) if reply == b"OK"
+        restore_replies = replies[len(setup_commands) :]
+        stored_keys = [
+            key for (_, key, *_), reply in zip(restore_commands, restore_replies, strict=True) if reply == b"OK"
         ]
-        if b"COPY" not in options and taken and not is_changed and node.is_primary:
-            node.call(session, COMMANDS[b"DEL"], [b"DEL", *taken])
+        may_delete = b"COPY" not in options and not is_changed
+        if may_delete and stored_keys and node.is_primary:
+            node.call(session, COMMANDS[b"DEL"], [b"DEL", *stored_keys])
         for target_reply in replies:
             if isinstance(target_reply, Exception):
                 client.close()
                 raise CommandError(f"ERR Target instance replied with error: {target_reply}")
         if b"COPY" in options or not is_changed:
             return
-        ending = [b"REPLACE"]
+        restore_options = [b"REPLACE"]
     raise CommandError("IOERR the keys change faster than they can be sent")

@@ -19,6 +19,7 @@ from services.cache.scripts.script_cache import ScriptCache
 from services.cache.session import NodeBase, Session
 
 _FLAGS = "noscript stale skip_monitor no_mandatory_keys movablekeys"
+_SHA1_HEX_DIGITS = 40
 _EVICTABLE = b"EVICTABLE"
 """Fourth argument of a replicated or stored SCRIPT LOAD whose script came from EVAL. Clients cannot send it, because
 the command's arity is 3. Nodes of earlier releases ignore it."""
@@ -56,7 +57,8 @@ def split_keys_and_args(argv: Argv, error: str = NOT_AN_INTEGER) -> tuple[list[b
 
 def script_flags(node: NodeBase, argv: Argv) -> Flags:
     """Returns the shebang flags of an EVAL or EVALSHA script; None if it has none, is unknown or is malformed."""
-    text = _script_cache(node).get(argv[1].lower()) if argv[0].upper().startswith(b"EVALSHA") else argv[1]
+    is_by_digest = argv[0].upper().startswith(b"EVALSHA")
+    text = _script_cache(node).get(argv[1].lower()) if is_by_digest else argv[1]
     try:
         return parse_shebang(text or b"")[0]
     except CommandError:
@@ -75,7 +77,8 @@ def run_script(session: Session, argv: Argv) -> Reply:
     is_by_digest = name.startswith(b"EVALSHA")
     digest = argv[1].lower() if is_by_digest else sha1_hex(argv[1])
     stored = cache.get(digest)
-    keys, arguments = split_keys_and_args(argv) if len(digest) == 40 else ([], [])
+    # A digest of the wrong length fails with NOSCRIPT, even if `numkeys` is invalid too.
+    keys, arguments = split_keys_and_args(argv) if len(digest) == _SHA1_HEX_DIGITS else ([], [])
     if stored is None and is_by_digest:
         raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
     flags, code = cache.compile(digest, argv[1] if stored is None else stored)

@@ -73,10 +73,13 @@ def add(session: Session, argv: Argv) -> Reply:
     value = database.get_typed(key, SetValue)
     added = 0
     if value is None:
-        value = SetValue.from_members(argv[2:] if len(argv) > BULK_BUILD_ARGUMENTS_MIN else ())
+        # A large new set is built in one step. Otherwise, members are added one at a time below.
+        is_bulk = len(argv) > BULK_BUILD_ARGUMENTS_MIN
+        value = SetValue.from_members(argv[2:] if is_bulk else ())
         database.put(key, value)
         added = len(value)
-    added = added or sum(map(value.add, argv[2:]))
+    if not added:
+        added = sum(map(value.add, argv[2:]))
     if added:
         database.notify_key_changed(key, "s", "sadd")
     return added
@@ -161,12 +164,12 @@ def _filter_by_membership(members: Sequence[bytes], value: SetValue, *, keep: bo
 
 def _intersection(sets: list[SetValue]) -> Sequence[bytes]:
     smallest, *others = sorted(sets, key=len)
-    found: Sequence[bytes] = smallest.keys()
+    result: Sequence[bytes] = smallest.keys()
     for value in others:
-        if not found:
+        if not result:
             break
-        found = _filter_by_membership(found, value, keep=True)
-    return found
+        result = _filter_by_membership(result, value, keep=True)
+    return result
 
 
 def _union(sets: list[SetValue]) -> Sequence[bytes]:
@@ -174,10 +177,10 @@ def _union(sets: list[SetValue]) -> Sequence[bytes]:
 
 
 def _difference(sets: list[SetValue]) -> Sequence[bytes]:
-    found: Sequence[bytes] = sets[0].keys()
+    result: Sequence[bytes] = sets[0].keys()
     for value in sets[1:]:
-        found = _filter_by_membership(found, value, keep=False)
-    return found
+        result = _filter_by_membership(result, value, keep=False)
+    return result
 
 
 _OPERATIONS = {b"SINTER": _intersection, b"SUNION": _union, b"SDIFF": _difference}
@@ -197,9 +200,9 @@ def combine_sets(session: Session, argv: Argv) -> Reply:
 def store_set_operation(session: Session, argv: Argv) -> Reply:
     """Stores the intersection, union or difference of sets, and returns its size."""
     name = argv[0].upper()
-    found = _OPERATIONS[name.removesuffix(b"STORE")](_lookup_sets(session, argv[2:]))
-    session.database.replace(argv[1], SetValue.from_members(found), "s", name.decode().lower())
-    return len(found)
+    result = _OPERATIONS[name.removesuffix(b"STORE")](_lookup_sets(session, argv[2:]))
+    session.database.replace(argv[1], SetValue.from_members(result), "s", name.decode().lower())
+    return len(result)
 
 
 @command("SINTERCARD", -3, "readonly", "set", find_keys=numkeys_extractor(1))

@@ -61,38 +61,38 @@ def _nan_to_zero(score: float) -> float:
 
 
 def _union(sources: Sequence[tuple[Source, float]], aggregate: Aggregate) -> Scores:
-    found: dict[bytes, float] = {}
+    result: dict[bytes, float] = {}
     for source, weight in sources:
         scores = _apply_weight(_member_scores(source), weight)
-        both = {
-            member: _nan_to_zero(aggregate(found[member], scores[member])) for member in found.keys() & scores.keys()
+        aggregated = {
+            member: _nan_to_zero(aggregate(result[member], scores[member])) for member in result.keys() & scores.keys()
         }
-        found.update(scores)
-        found.update(both)
-    return found
+        result.update(scores)
+        result.update(aggregated)
+    return result
 
 
 def _intersection(sources: Sequence[tuple[Source, float]], aggregate: Aggregate) -> Scores:
-    found: Scores | None = None
+    result: Scores | None = None
     for source, weight in sources:
-        scores = _apply_weight(_member_scores(source, found), weight)
-        if found is None:
-            found = scores
+        scores = _apply_weight(_member_scores(source, result), weight)
+        if result is None:
+            result = scores
         else:
-            found = {
+            result = {
                 member: _nan_to_zero(aggregate(score, scores[member]))
-                for member, score in found.items()
+                for member, score in result.items()
                 if member in scores
             }
-    return found or {}
+    return result or {}
 
 
 def _difference(sources: Sequence[Source]) -> Scores:
-    found = _member_scores(sources[0])
+    result = _member_scores(sources[0])
     for source in sources[1:]:
-        others = _member_scores(source, found)
-        found = {member: score for member, score in found.items() if member not in others}
-    return found
+        others = _member_scores(source, result)
+        result = {member: score for member, score in result.items() if member not in others}
+    return result
 
 
 _WEIGHTED_OPERATIONS = {b"ZUNION": _union, b"ZINTER": _intersection}
@@ -100,7 +100,8 @@ _WEIGHTED_OPERATIONS = {b"ZUNION": _union, b"ZINTER": _intersection}
 
 def _compute_operation(session: Session, argv: Argv, position: int) -> tuple[SortedSet, bool]:
     """Returns the union, intersection or difference, and the WITHSCORES flag. `numkeys` is at `position`."""
-    combine = _WEIGHTED_OPERATIONS.get(argv[0].upper().removesuffix(b"STORE"))
+    stores = position == 2  # The STORE variants have their destination before `numkeys`.
+    combine = _WEIGHTED_OPERATIONS.get(argv[0].upper().removesuffix(b"STORE"))  # None for ZDIFF.
     sources, options = _parse_sources(session, argv, position)
     weights = [1.0] * len(sources)
     aggregate = _AGGREGATES[b"SUM"]
@@ -108,7 +109,7 @@ def _compute_operation(session: Session, argv: Argv, position: int) -> tuple[Sor
     options.reverse()
     while options:
         option = options.pop().upper()
-        if option == b"WITHSCORES" and position == 1:
+        if option == b"WITHSCORES" and not stores:
             with_scores = True
         elif option == b"WEIGHTS" and combine is not None and len(options) >= len(sources):
             weights = [parse_float(options.pop(), "ERR weight value is not a float") for _ in sources]

@@ -81,18 +81,23 @@ def _member_at(value: SortedSet, rank: int) -> bytes:
 
 
 def _select_range(
-    session: Session, argv: Argv, by: Callable[[bytes, bytes], Range] | None, reverse: bool | None, *, stores: bool
+    session: Session,
+    argv: Argv,
+    parse_range: Callable[[bytes, bytes], Range] | None,
+    reverse: bool | None,
+    *,
+    stores: bool,
 ) -> tuple[list[bytes], bool]:
     """Returns the entries that a ZRANGE-family command selects, and whether WITHSCORES was given.
 
-    `argv` holds the key, both bounds and the options. Options may set the range type and direction only if `by` and
-    `reverse` are None.
+    `argv` holds the key, both bounds and the options. Options may set the range type and direction only if
+    `parse_range` and `reverse` are None.
     """
     with_scores = False
     offset = 0
     limit = -1
     from_end = bool(reverse)
-    options = list(argv[:2:-1])
+    options = list(argv[:2:-1])  # Reversed, so that `pop` returns them in order.
     while options:
         option = options.pop().upper()
         if option == b"WITHSCORES" and not stores:
@@ -102,22 +107,23 @@ def _select_range(
             limit = parse_integer(options.pop())
         elif option == b"REV" and reverse is None:
             from_end = True
-        elif option in (b"BYSCORE", b"BYLEX") and by is None:
-            by = _parse_score_range if option == b"BYSCORE" else _parse_lex_range
+        elif option in (b"BYSCORE", b"BYLEX") and parse_range is None:
+            parse_range = _parse_score_range if option == b"BYSCORE" else _parse_lex_range
         else:
             raise CommandError(SYNTAX)
-    if limit != -1 and by in (None, _parse_rank_range):
+    if limit != -1 and parse_range in (None, _parse_rank_range):
         raise CommandError(f"{SYNTAX}, LIMIT is only supported in combination with either BYSCORE or BYLEX")
-    if with_scores and by is _parse_lex_range:
+    if with_scores and parse_range is _parse_lex_range:
         raise CommandError(f"{SYNTAX}, WITHSCORES not supported in combination with BYLEX")
-    by = by or _parse_rank_range
-    is_swapped = from_end and by is not _parse_rank_range
-    ranks = by(argv[2], argv[1]) if is_swapped else by(argv[1], argv[2])
+    parse_range = parse_range or _parse_rank_range
+    # A reversed score or lexicographic range has its upper bound first. Reversed ranks count from the end.
+    is_swapped = from_end and parse_range is not _parse_rank_range
+    ranks = parse_range(argv[2], argv[1]) if is_swapped else parse_range(argv[1], argv[2])
     value = session.database.get_typed(argv[0], SortedSet)
     if value is None:
         return [], with_scores
     start, stop = ranks(value)
-    if from_end and by is _parse_rank_range:
+    if from_end and parse_range is _parse_rank_range:
         reversed_start = start
         start = len(value) - stop
         stop = len(value) - reversed_start
@@ -143,8 +149,8 @@ def _select_range(
 @command("ZREVRANGEBYLEX", -4, "readonly", "sorted_set", keys=(1, 1, 1))
 def zrange(session: Session, argv: Argv) -> Reply:
     """Returns the members in a rank, score or lexicographic range, in ascending or descending order."""
-    by, reverse = _RANGE_READ_COMMANDS[argv[0].upper()]
-    entries, with_scores = _select_range(session, argv[1:], by, reverse, stores=False)
+    parse_range, reverse = _RANGE_READ_COMMANDS[argv[0].upper()]
+    entries, with_scores = _select_range(session, argv[1:], parse_range, reverse, stores=False)
     if with_scores:
         return PairsReply([(member_of_entry(entry), score_of(entry)) for entry in entries])
     return list(map(member_of_entry, entries))

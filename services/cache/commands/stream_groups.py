@@ -25,6 +25,8 @@ from services.cache.values.stream import (
 )
 
 _ENTRIES_SHOWN = 10
+_SCANNED_PER_CLAIM = 10
+"""XAUTOCLAIM scans at most this multiple of its COUNT, as in Redis."""
 
 
 def _decode_argument(arg: bytes) -> str:
@@ -61,14 +63,14 @@ def get_or_create_consumer(
     session: Session, key: bytes, name: bytes, group: ConsumerGroup, consumer: bytes
 ) -> Consumer:
     """Returns the named consumer, creating it if necessary. Raises CommandError."""
-    found = group.consumers.get(consumer)
-    if found is None:
+    state = group.consumers.get(consumer)
+    if state is None:
         check_consumer_name(session, group, consumer)
-        found = group.consumers[consumer] = Consumer()
+        state = group.consumers[consumer] = Consumer()
         session.keyspace.rewrites.append((b"XGROUP", b"CREATECONSUMER", key, name, consumer))
         session.database.notify_key_changed(key, "t", "xgroup-createconsumer")
-    found.seen_ms = max(found.seen_ms, session.keyspace.now_ms)
-    return found
+    state.seen_ms = max(state.seen_ms, session.keyspace.now_ms)
+    return state
 
 
 def replicate_claim(session: Session, key: bytes, name: bytes, ids: Sequence[int], pending: PendingEntry) -> None:
@@ -82,8 +84,8 @@ def replicate_claim(session: Session, key: bytes, name: bytes, ids: Sequence[int
 def replicate_claims(session: Session, key: bytes, name: bytes, claims: Mapping[int, PendingEntry]) -> None:
     """Replicates the last state of each entry. Entries with equal states share one XCLAIM."""
     by_state: dict[tuple[bytes, int, int], list[int]] = {}
-    for entry_id, each in claims.items():
-        by_state.setdefault((each.consumer, each.delivered_ms, each.deliveries), []).append(entry_id)
+    for entry_id, claim in claims.items():
+        by_state.setdefault((claim.consumer, claim.delivered_ms, claim.deliveries), []).append(entry_id)
     for ids in by_state.values():
         replicate_claim(session, key, name, ids, claims[ids[0]])
     session.keyspace.changes += len(claims) - len(by_state)
@@ -92,8 +94,8 @@ def replicate_claims(session: Session, key: bytes, name: bytes, claims: Mapping[
 def replicate_group_position(session: Session, key: bytes, name: bytes, group: ConsumerGroup) -> None:
     """Replicates a group's position as XGROUP SETID."""
     session.keyspace.changes += 1
-    read = -1 if group.entries_read is None else group.entries_read
-    argv = (b"XGROUP", b"SETID", key, name, format_stream_id(group.last_id), b"ENTRIESREAD", b"%d" % read)
+    entries_read = -1 if group.entries_read is None else group.entries_read
+    argv = (b"XGROUP", b"SETID", key, name, format_stream_id(group.last_id), b"ENTRIESREAD", b"%d" % entries_read)
     session.keyspace.rewrites.append(argv)
 
 
@@ -127,25 +129,25 @@ def _subcommand_syntax_error(argv: Argv) -> CommandError:
 def _parse_group_options(argv: Argv, *, creates: bool) -> tuple[bool, int | None]:
     """Parses the MKSTREAM and ENTRIESREAD options. Raises CommandError."""
     makes_stream = False
-    read = None
-    rest = list(argv[:4:-1])
+    entries_read = None
+    rest = list(argv[:4:-1])  # The options, reversed so that `pop` returns them in order.
     while rest:
         option = rest.pop().upper()
         if creates and option == b"MKSTREAM":
             makes_stream = True
         elif option == b"ENTRIESREAD" and rest:
-            read = parse_integer(rest.pop())
-            if read < -1:
+            entries_read = parse_integer(rest.pop())
+            if entries_read < -1:
                 raise CommandError("ERR value for ENTRIESREAD must be positive or -1")
         else:
             raise _subcommand_syntax_error(argv)
-    return makes_stream, None if read == -1 else read
+    return makes_stream, None if entries_read == -1 else entries_read
 
 
 @command("XGROUP CREATE", -5, "write denyoom", "stream", keys=(2, 2, 1))
 def create_group(session: Session, argv: Argv) -> Reply:
     """Creates a consumer group that starts after an ID, or at the end of the stream for `$`."""
-    makes_stream, read = _parse_group_options(argv, creates=True)
+    makes_stream, entries_read = _parse_group_options(argv, creates=True)
     key = argv[2]
     stream = session.database.get_typed(key, Stream) if makes_stream else _require_xgroup_stream(session, argv)
     if argv[4] != b"$":
@@ -160,7 +162,7 @@ def create_group(session: Session, argv: Argv) -> Reply:
         session.keyspace.abort_watching_transactions(session.database, key)
     if argv[3] in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    stream.groups[argv[3]] = ConsumerGroup(last_id, read)
+    stream.groups[argv[3]] = ConsumerGroup(last_id, entries_read)
     session.database.notify_key_changed(key, "t", "xgroup-create")
     return "OK"
 
@@ -168,12 +170,12 @@ def create_group(session: Session, argv: Argv) -> Reply:
 @command("XGROUP SETID", -5, "write", "stream", keys=(2, 2, 1))
 def set_group_id(session: Session, argv: Argv) -> Reply:
     """Sets the last delivered ID of a consumer group."""
-    _, read = _parse_group_options(argv, creates=False)
+    _, entries_read = _parse_group_options(argv, creates=False)
     stream = _require_xgroup_stream(session, argv)
     group = _require_group(stream, argv)
     last_id = {b"$": stream.last_id, b"-": 0, b"+": ID_MAX}.get(argv[4])
     group.last_id = parse_stream_id(argv[4]) if last_id is None else last_id
-    group.entries_read = read
+    group.entries_read = entries_read
     session.database.notify_key_changed(argv[2], "t", "xgroup-setid")
     return "OK"
 
@@ -204,8 +206,8 @@ def delete_consumer(session: Session, argv: Argv) -> Reply:
     consumer = group.consumers.pop(argv[4], None)
     if consumer is None:
         return 0
-    for pair in consumer.pending.items():
-        group.pending.remove(pair[0])
+    for entry_id, _ in consumer.pending.items():  # noqa: PERF102  # It is not a dict.
+        group.pending.remove(entry_id)
     session.database.notify_key_changed(argv[2], "t", "xgroup-delconsumer")
     return len(consumer.pending)
 
@@ -220,7 +222,8 @@ def acknowledge(session: Session, argv: Argv) -> Reply:
     group = None if stream is None else stream.groups.get(argv[2])
     if group is None:
         return 0
-    count = sum([group.acknowledge(entry_id) for entry_id in [parse_stream_id(arg) for arg in argv[3:]]])
+    ids = [parse_stream_id(arg) for arg in argv[3:]]  # An invalid ID must fail before any entry is acknowledged.
+    count = sum(map(group.acknowledge, ids))
     session.keyspace.changes += count
     return count
 
@@ -233,9 +236,9 @@ def list_pending_entries(session: Session, argv: Argv) -> Reply:
         if not group.pending:
             return [0, None, None, NULL_ARRAY_REPLY]
         counts = [
-            [name, b"%d" % len(each.pending)]
-            for name, each in sorted(group.consumers.items(), key=_name_sort_key)
-            if each.pending
+            [name, b"%d" % len(consumer.pending)]
+            for name, consumer in sorted(group.consumers.items(), key=_name_sort_key)
+            if consumer.pending
         ]
         return [
             len(group.pending),
@@ -253,16 +256,19 @@ def list_pending_entries(session: Session, argv: Argv) -> Reply:
     count = max(parse_integer(rest[2]), 0)
     low, high = parse_id_range(rest[0], rest[1])
     _, group = _require_stream_and_group(session, argv)
-    pending: StreamIdMap[PendingEntry] | None = group.pending
+    pending = group.pending
     if len(rest) == 4:
-        pending = group.consumers[rest[3]].pending if rest[3] in group.consumers else None
+        consumer_name = rest[3]
+        if consumer_name not in group.consumers:
+            return []
+        pending = group.consumers[consumer_name].pending
     now_ms = session.keyspace.now_ms
-    found: Iterable[Reply] = (
-        [format_stream_id(entry_id), each.consumer, max(now_ms - each.delivered_ms, 0), each.deliveries]
-        for entry_id, each in (pending.items(low, high) if pending is not None else ())
-        if now_ms - each.delivered_ms >= idle_ms or not idle_ms
+    rows: Iterable[Reply] = (
+        [format_stream_id(entry_id), entry.consumer, max(now_ms - entry.delivered_ms, 0), entry.deliveries]
+        for entry_id, entry in pending.items(low, high)
+        if not idle_ms or now_ms - entry.delivered_ms >= idle_ms
     )
-    return list(islice(found, count))
+    return list(islice(rows, count))
 
 
 def _claim(
@@ -271,21 +277,21 @@ def _claim(
     stream: Stream,
     group: ConsumerGroup,
     entry_id: int,
-    before: PendingEntry | None,
-    now: PendingEntry,
+    previous: PendingEntry | None,
+    claim: PendingEntry,
 ) -> bool:
     """Reassigns a pending entry. If it was deleted from the stream, drops it and returns False.
 
     The caller must replicate `claims`, to which the change is added.
     """
     if stream.entries.get(entry_id) is None:
-        if before is not None:
+        if previous is not None:
             group.acknowledge(entry_id)
-            claims[entry_id] = before
+            claims[entry_id] = previous
         return False
-    group.assign(entry_id, now)
-    group.consumers[now.consumer].active_ms = session.keyspace.now_ms or now.delivered_ms
-    claims[entry_id] = now
+    group.assign(entry_id, claim)
+    group.consumers[claim.consumer].active_ms = session.keyspace.now_ms or claim.delivered_ms
+    claims[entry_id] = claim
     return True
 
 
@@ -302,7 +308,8 @@ def claim_entries(session: Session, argv: Argv) -> Reply:
             ids.append(parse_stream_id(rest[-1]))
             rest.pop()
     flags = set[bytes]()
-    numbers = dict[bytes, int]()
+    delivered_ms = now_ms
+    retry_count = -1  # A negative count has no effect.
     last_id = 0
     while rest:
         arg = rest.pop()
@@ -311,15 +318,20 @@ def claim_entries(session: Session, argv: Argv) -> Reply:
             flags.add(option)
         elif option in {b"IDLE", b"TIME", b"RETRYCOUNT"} and rest:
             value = parse_integer(rest.pop(), f"ERR Invalid {option.decode()} option argument for XCLAIM")
-            numbers[b"TIME" if option == b"IDLE" else option] = now_ms - value if option == b"IDLE" else value
+            if option == b"IDLE":
+                delivered_ms = now_ms - value
+            elif option == b"TIME":
+                delivered_ms = value
+            else:
+                retry_count = value
         elif option == b"LASTID" and rest:
             last_id = parse_stream_id(rest.pop())
         else:
             raise CommandError(f"ERR Unrecognized XCLAIM option '{_decode_argument(arg)}'")
-    delivered_ms = numbers.get(b"TIME", now_ms)
     if not 0 <= delivered_ms <= (now_ms or INTEGER_MAX):
         delivered_ms = now_ms
     if b"JUSTID" not in flags and len(set(ids)) < len(ids):
+        # Repeated IDs multiply the reply, so check its size before any entry is claimed.
         collect_reply(session, map(stream.entries.get, ids))
     key, name, consumer = argv[1:4]
     check_claim_names(session, key, name)
@@ -330,28 +342,27 @@ def claim_entries(session: Session, argv: Argv) -> Reply:
     claimed = []
     claims: dict[int, PendingEntry] = {}
     for entry_id in ids:
-        before = group.pending.get(entry_id)
-        if before is None and b"FORCE" not in flags:
+        previous = group.pending.get(entry_id)
+        if previous is None and b"FORCE" not in flags:
             continue
-        if before is not None and idle_ms and now_ms - before.delivered_ms < idle_ms:
+        if previous is not None and idle_ms and now_ms - previous.delivered_ms < idle_ms:
             continue
-        deliveries = 1 if before is None else before.deliveries
+        deliveries = 1 if previous is None else previous.deliveries
         if b"JUSTID" not in flags:
             deliveries += 1
-        if numbers.get(b"RETRYCOUNT", -1) >= 0:
-            deliveries = numbers[b"RETRYCOUNT"]
-        if _claim(session, claims, stream, group, entry_id, before, PendingEntry(consumer, delivered_ms, deliveries)):
+        if retry_count >= 0:
+            deliveries = retry_count
+        claim = PendingEntry(consumer, delivered_ms, deliveries)
+        if _claim(session, claims, stream, group, entry_id, previous, claim):
             claimed.append(entry_id)
     replicate_claims(session, key, name, claims)
     return _format_claimed_entries(stream, claimed, only_ids=b"JUSTID" in flags)
 
 
 def _format_claimed_entries(stream: Stream, ids: Sequence[int], *, only_ids: bool) -> list[Reply]:
-    return (
-        list(map(format_stream_id, ids))
-        if only_ids
-        else format_entries((entry_id, stream.entries.get(entry_id)) for entry_id in ids)
-    )
+    if only_ids:
+        return list(map(format_stream_id, ids))
+    return format_entries((entry_id, stream.entries.get(entry_id)) for entry_id in ids)
 
 
 @command("XAUTOCLAIM", -6, "write fast", "stream", keys=(1, 1, 1))
@@ -379,20 +390,23 @@ def xautoclaim(session: Session, argv: Argv) -> Reply:
     now_ms = session.keyspace.now_ms
     claimed = list[int]()
     deleted = list[int]()
-    # Scan as many entries as Redis does. The entry after them is the next cursor.
-    scanned = list(islice(group.pending.items(low), min(10 * count, len(group.pending)) + 1))
-    next_id = scanned[10 * count][0] if len(scanned) > 10 * count else 0
+    # The entry after the scanned ones is the next cursor.
+    scanned_max = _SCANNED_PER_CLAIM * count
+    scanned = list(islice(group.pending.items(low), min(scanned_max, len(group.pending)) + 1))
+    next_id = 0
+    if len(scanned) > scanned_max:
+        next_id, _ = scanned[scanned_max]
     claims: dict[int, PendingEntry] = {}
-    for entry_id, before in scanned[: 10 * count]:
+    for entry_id, previous in scanned[:scanned_max]:
         if len(claimed) + len(deleted) == count:
             next_id = entry_id
             break
         exists = stream.entries.get(entry_id) is not None
-        if exists and idle_ms and now_ms - before.delivered_ms < idle_ms:
+        if exists and idle_ms and now_ms - previous.delivered_ms < idle_ms:
             continue
-        deliveries = before.deliveries if only_ids else before.deliveries + 1
-        now = PendingEntry(argv[3], now_ms, deliveries)
-        if _claim(session, claims, stream, group, entry_id, before, now):
+        deliveries = previous.deliveries if only_ids else previous.deliveries + 1
+        claim = PendingEntry(argv[3], now_ms, deliveries)
+        if _claim(session, claims, stream, group, entry_id, previous, claim):
             claimed.append(entry_id)
         else:
             deleted.append(entry_id)
@@ -420,13 +434,17 @@ def describe_stream(session: Session, argv: Argv) -> Reply:
     is_full = len(argv) > 3
     count = _ENTRIES_SHOWN
     if is_full:
-        if argv[3].upper() != b"FULL" or len(argv) not in {4, 6} or (len(argv) == 6 and argv[4].upper() != b"COUNT"):
+        has_count = len(argv) == 6 and argv[4].upper() == b"COUNT"
+        has_valid_options = len(argv) == 4 or has_count
+        if argv[3].upper() != b"FULL" or not has_valid_options:
             raise _subcommand_syntax_error(argv)
-        count = parse_integer(argv[5]) if len(argv) == 6 else count
-        count = _ENTRIES_SHOWN if count < 0 else count
+        if has_count:
+            count = parse_integer(argv[5])
+        if count < 0:
+            count = _ENTRIES_SHOWN
     stream = _require_stream(session, argv)
     entries = stream.entries
-    about: dict[bytes, Reply] = {
+    fields: dict[bytes, Reply] = {
         b"length": len(stream),
         b"radix-tree-keys": entries.block_count,
         b"radix-tree-nodes": entries.block_count + 1,
@@ -440,16 +458,19 @@ def describe_stream(session: Session, argv: Argv) -> Reply:
             _describe_group(stream, name, group, count or None)
             for name, group in sorted(stream.groups.items(), key=_name_sort_key)
         ]
-        return about | {b"entries": format_entries(islice(entries.items(), count or None)), b"groups": groups}
-    ends = (format_entries(islice(entries.items(from_end=from_end), 1)) for from_end in (False, True))
-    first, last = (end[0] if end else None for end in ends)
-    return about | {b"groups": len(stream.groups), b"first-entry": first, b"last-entry": last}
+        return fields | {b"entries": format_entries(islice(entries.items(), count or None)), b"groups": groups}
+    first = format_entries(islice(entries.items(), 1))
+    last = format_entries(islice(entries.items(from_end=True), 1))
+    fields[b"groups"] = len(stream.groups)
+    fields[b"first-entry"] = first[0] if first else None
+    fields[b"last-entry"] = last[0] if last else None
+    return fields
 
 
 def _describe_group(stream: Stream, name: bytes, group: ConsumerGroup, count: int | None) -> Reply:
-    def format_pending(of: StreamIdMap[PendingEntry], *, names: bool) -> list[Reply]:
+    def format_pending(pending_entries: StreamIdMap[PendingEntry], *, names: bool) -> list[Reply]:
         rows: list[Reply] = []
-        for entry_id, pending in islice(of.items(), count):
+        for entry_id, pending in islice(pending_entries.items(), count):
             row: list[Reply] = [format_stream_id(entry_id)]
             if names:
                 row.append(pending.consumer)
@@ -460,12 +481,12 @@ def _describe_group(stream: Stream, name: bytes, group: ConsumerGroup, count: in
     consumers: list[Reply] = [
         {
             b"name": consumer,
-            b"seen-time": about.seen_ms,
-            b"active-time": about.active_ms,
-            b"pel-count": len(about.pending),
-            b"pending": format_pending(about.pending, names=False),
+            b"seen-time": state.seen_ms,
+            b"active-time": state.active_ms,
+            b"pel-count": len(state.pending),
+            b"pending": format_pending(state.pending, names=False),
         }
-        for consumer, about in sorted(group.consumers.items(), key=_name_sort_key)
+        for consumer, state in sorted(group.consumers.items(), key=_name_sort_key)
     ]
     return {
         b"name": name,
@@ -503,6 +524,7 @@ def describe_groups(session: Session, argv: Argv) -> Reply:
 def describe_consumers(session: Session, argv: Argv) -> Reply:
     """Describes the consumers of a group."""
     now_ms = session.keyspace.now_ms
+    group = _require_group(_require_stream(session, argv), argv)
     return [
         {
             b"name": name,
@@ -510,7 +532,5 @@ def describe_consumers(session: Session, argv: Argv) -> Reply:
             b"idle": max(now_ms - consumer.seen_ms, 0),
             b"inactive": -1 if consumer.active_ms < 0 else now_ms - consumer.active_ms,
         }
-        for name, consumer in sorted(
-            _require_group(_require_stream(session, argv), argv).consumers.items(), key=_name_sort_key
-        )
+        for name, consumer in sorted(group.consumers.items(), key=_name_sort_key)
     ]

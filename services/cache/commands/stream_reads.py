@@ -28,6 +28,7 @@ class _ReadOptions:
     keys: Argv = ()
     ids: Argv = ()
     count: int | None = None
+    """The maximum number of entries per stream, or None for no limit."""
     block_s: float | None = None
     """The BLOCK timeout in seconds. 0 blocks indefinitely, and None does not block."""
     group: bytes = b""
@@ -40,15 +41,18 @@ class _ReadOptions:
 def _stream_keys(argv: Argv) -> list[bytes]:
     """Returns the keys of XREAD or XREADGROUP. It skips option values, because a consumer can be named STREAMS."""
     position = 1
-    while position < len(argv) and (option := argv[position].upper()) != b"STREAMS":
+    while position < len(argv):
+        option = argv[position].upper()
+        if option == b"STREAMS":
+            break
         position += 1 + _OPTION_ARITY.get(option, 0)
     keys_and_ids = argv[position + 1 :]
     return list(keys_and_ids[: len(keys_and_ids) // 2])
 
 
 def _parse_read_options(argv: Argv, name: str) -> _ReadOptions:
-    read = _ReadOptions()
-    rest = list(argv[:0:-1])
+    options = _ReadOptions()
+    rest = list(argv[:0:-1])  # The arguments, reversed so that `pop` returns them in order.
     for_group = name == "xreadgroup"
     while rest:
         option = rest.pop().upper()
@@ -56,9 +60,10 @@ def _parse_read_options(argv: Argv, name: str) -> _ReadOptions:
             block_ms = parse_integer(rest.pop(), "ERR timeout is not an integer or out of range")
             if block_ms < 0:
                 raise CommandError("ERR timeout is negative")
-            read.block_s = block_ms / 1000
+            options.block_s = block_ms / 1000
         elif option == b"COUNT" and rest:
-            read.count = max(parse_integer(rest.pop()), 0) or None
+            count = parse_integer(rest.pop())
+            options.count = count if count > 0 else None
         elif option == b"STREAMS" and rest:
             if len(rest) % 2:
                 raise CommandError(
@@ -66,8 +71,8 @@ def _parse_read_options(argv: Argv, name: str) -> _ReadOptions:
                     f"'{'>' if for_group else '$'}' must be specified."
                 )
             keys_and_ids = rest[::-1]
-            read.keys = keys_and_ids[: len(keys_and_ids) // 2]
-            read.ids = keys_and_ids[len(keys_and_ids) // 2 :]
+            options.keys = keys_and_ids[: len(keys_and_ids) // 2]
+            options.ids = keys_and_ids[len(keys_and_ids) // 2 :]
             rest = []
         elif (option == b"GROUP" and len(rest) > 1) or option == b"NOACK":
             if not for_group:
@@ -75,45 +80,45 @@ def _parse_read_options(argv: Argv, name: str) -> _ReadOptions:
                     f"ERR The {option.decode()} option is only supported by XREADGROUP. You called XREAD instead."
                 )
             if option == b"GROUP":
-                read.group = rest.pop()
-                read.consumer = rest.pop()
-                read.has_group = True
+                options.group = rest.pop()
+                options.consumer = rest.pop()
+                options.has_group = True
             else:
-                read.acknowledges = False
+                options.acknowledges = False
         else:
             raise CommandError(SYNTAX)
-    if not read.keys:
+    if not options.keys:
         raise CommandError(SYNTAX)
-    if for_group and not read.has_group:
+    if for_group and not options.has_group:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
-    return read
+    return options
 
 
-def _format_reply(session: Session, found: list[tuple[bytes, list[Reply]]]) -> Reply:
-    return dict(found) if session.protocol == 3 else found
+def _format_reply(session: Session, results: list[tuple[bytes, list[Reply]]]) -> Reply:
+    return dict(results) if session.protocol == 3 else results
 
 
 @command("XREAD", -4, "blocking readonly", "stream", find_keys=_stream_keys)
 def xread(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Returns the entries after an ID in each stream, or the last entry for `+`, optionally blocking."""
     options = _parse_read_options(argv, "xread")
-    chosen = []
+    sources = []
     for key, arg in zip(options.keys, options.ids, strict=True):
         stream = session.database.get_typed(key, Stream)
-        chosen.append((key, stream, _parse_last_seen_id(stream, arg)))
+        sources.append((key, stream, _parse_last_seen_id(stream, arg)))
     reads = (
         (key, format_entries(islice(stream.entries.items(last_id + 1), options.count)))
-        for key, stream, last_id in chosen
+        for key, stream, last_id in sources
         if stream is not None and stream.entries.last_id > last_id
     )
-    if found := collect_reply(session, reads):
-        return _format_reply(session, found)
+    if results := collect_reply(session, reads):
+        return _format_reply(session, results)
     if options.block_s is None:
         return NULL_ARRAY_REPLY
     # Resolve `$` now, so that a retry uses the same ID.
     ids = [
         format_stream_id(last_id) if arg == b"$" else arg
-        for (*_, last_id), arg in zip(chosen, options.ids, strict=True)
+        for (_, _, last_id), arg in zip(sources, options.ids, strict=True)
     ]
     again = (*argv[: -len(ids)], *ids)
     return BlockOnKeys(options.keys, options.block_s, again=again)
@@ -137,41 +142,46 @@ def _parse_last_seen_id(stream: Stream | None, arg: bytes) -> int:
 def xreadgroup(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Returns new entries (`>`, optionally blocking) or pending entries for a consumer in a group."""
     options = _parse_read_options(argv, "xreadgroup")
+    sources = []
     try:
-        chosen = [
-            (key, *_resolve_group_read(session, options, key, arg))
-            for key, arg in zip(options.keys, options.ids, strict=True)
-        ]
+        for key, arg in zip(options.keys, options.ids, strict=True):
+            stream, group, last_id = _resolve_group_read(session, options, key, arg)
+            sources.append((key, stream, group, last_id))
     except WrongType as wrong:
         # A blocked reader must get this error instead of staying blocked.
         raise CommandError(str(wrong)) from None
     if len(set(options.keys)) < len(options.keys):
-        # One read can make entries pending for the next, so each counts as a read of the whole stream.
         counts = Counter(options.keys)
-        repeated = ((stream, group) for key, stream, group, _ in chosen if counts[key] > 1)
-        names = [
-            options.group + options.consumer + max(options.keys, key=len)
-        ]  # Each entry can be one replicated claim.
-        collect_reply(
-            session,
-            (
-                [*stream.entries.items(), *group.pending.items(), *names * (len(stream) + len(group.pending))]
-                for stream, group in repeated
-            ),
-        )
-    for key, _, group, _ in chosen:
+        repeated = [(stream, group) for key, stream, group, _ in sources if counts[key] > 1]
+        _check_repeated_reads(session, options, repeated)
+    for key, _, group, _ in sources:
         check_consumer_name(session, group, options.consumer)
         check_claim_names(session, key, options.group)
-    found = []
-    for key, stream, group, last_id in chosen:
+    results = []
+    for key, stream, group, last_id in sources:
         get_or_create_consumer(session, key, options.group, group, options.consumer)
         if last_id is not None:
-            found.append((key, _redeliver_pending(session, options, key, stream, group, last_id)))
+            results.append((key, _redeliver_pending(session, options, key, stream, group, last_id)))
         elif stream.entries.last_id > group.last_id:
-            found.append((key, _deliver_new_entries(session, options, key, stream, group)))
-    if found:
-        return _format_reply(session, found)
+            results.append((key, _deliver_new_entries(session, options, key, stream, group)))
+    if results:
+        return _format_reply(session, results)
     return NULL_ARRAY_REPLY if options.block_s is None else BlockOnKeys(options.keys, options.block_s)
+
+
+def _check_repeated_reads(session: Session, options: _ReadOptions, reads: list[tuple[Stream, ConsumerGroup]]) -> None:
+    """Raises CommandError if the reads of streams that are listed more than once could exceed the reply size limit.
+
+    One read can make entries pending for the next, so each counts as a read of the whole stream. Each entry can also be
+    one replicated claim, which repeats the names of the group, the consumer and the key.
+    """
+    claim_names = options.group + options.consumer + max(options.keys, key=len)
+
+    def largest_output(stream: Stream, group: ConsumerGroup) -> list[object]:
+        claims = [claim_names] * (len(stream) + len(group.pending))
+        return [*stream.entries.items(), *group.pending.items(), *claims]
+
+    collect_reply(session, (largest_output(stream, group) for stream, group in reads))
 
 
 def _resolve_group_read(
@@ -206,9 +216,8 @@ def _deliver_new_entries(
             group.assign(entry_id, PendingEntry(options.consumer, now_ms, 1))
     if options.acknowledges:
         group.consumers[options.consumer].active_ms = now_ms
-        replicate_claim(
-            session, key, options.group, [each for each, _ in entries], PendingEntry(options.consumer, now_ms, 1)
-        )
+        ids = [entry_id for entry_id, _ in entries]
+        replicate_claim(session, key, options.group, ids, PendingEntry(options.consumer, now_ms, 1))
     replicate_group_position(session, key, options.group, group)
     return format_entries(entries)
 
@@ -217,10 +226,14 @@ def _redeliver_pending(
     session: Session, options: _ReadOptions, key: bytes, stream: Stream, group: ConsumerGroup, last_id: int
 ) -> list[Reply]:
     pending = group.consumers[options.consumer].pending.items(last_id + 1)
-    entries = [(entry_id, each, stream.entries.get(entry_id)) for entry_id, each in islice(pending, options.count)]
-    claims = {entry_id: each for entry_id, each, fields in entries if fields is not None}
-    for each in claims.values():
-        each.delivered_ms = session.keyspace.now_ms
-        each.deliveries += 1
+    entries = []
+    claims = {}
+    for entry_id, pending_entry in islice(pending, options.count):
+        fields = stream.entries.get(entry_id)
+        entries.append((entry_id, fields))
+        if fields is not None:  # An entry that was deleted from the stream does not count as delivered.
+            pending_entry.delivered_ms = session.keyspace.now_ms
+            pending_entry.deliveries += 1
+            claims[entry_id] = pending_entry
     replicate_claims(session, key, options.group, claims)
-    return format_entries((entry_id, fields) for entry_id, _, fields in entries)
+    return format_entries(entries)

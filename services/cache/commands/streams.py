@@ -43,10 +43,10 @@ def parse_stream_id(text: bytes, missing: int = 0) -> int:
     if parts is None:
         raise CommandError(_BAD_ID)
     milliseconds = int(parts[1])
-    number = missing if parts[2] is None else int(parts[2])
-    if max(milliseconds, number) > SEQUENCE_MAX:
+    sequence = missing if parts[2] is None else int(parts[2])
+    if max(milliseconds, sequence) > SEQUENCE_MAX:
         raise CommandError(_BAD_ID)
-    return milliseconds << SEQUENCE_BITS | number
+    return milliseconds << SEQUENCE_BITS | sequence
 
 
 def parse_id_range(start: bytes, end: bytes) -> tuple[int, int]:
@@ -87,9 +87,10 @@ class _TrimOptions:
     strategy: bytes
     """The trimming strategy: MAXLEN (by entry count) or MINID (by entry ID)."""
     bound: int
-    is_rough: bool
+    is_approximate: bool
     """Whether `~` (approximate trimming) was given, so that only complete blocks are removed."""
     limit: int = 0
+    """The maximum number of entries to remove, or 0 for no limit."""
     policy: bytes = b"KEEPREF"
     effects: list[Argv] = field(default_factory=list)
     """The commands that repeat the trimming on replicas."""
@@ -105,7 +106,7 @@ class _TrimOptions:
         oldest = []
         if self.policy == b"DELREF":
             oldest = [entry_id for entry_id, _ in islice(entries.items(), surplus)]
-        count = entries.drop_first(surplus, only_blocks=self.is_rough, limit=self.limit)
+        count = entries.drop_first(surplus, only_blocks=self.is_approximate, limit=self.limit)
         if count:
             # An exact length gives the same result on a replica, regardless of its block layout.
             self.effects.append((b"XTRIM", key, b"MAXLEN", b"=", b"%d" % len(stream)))
@@ -153,20 +154,20 @@ def _parse_add_or_trim_options(session: Session, argv: Argv, *, adds: bool) -> t
     policy = b""
     while position < len(argv):
         option = argv[position].upper()
-        left = len(argv) - position - 1
-        if option in {b"MAXLEN", b"MINID"} and left:
+        remaining = len(argv) - position - 1
+        if option in {b"MAXLEN", b"MINID"} and remaining:
             if trim is not None:
                 raise CommandError("ERR syntax error, MAXLEN and MINID options at the same time are not compatible")
             position += 1
-            is_rough = False
-            if left > 1 and argv[position] in {b"~", b"="}:
-                is_rough = argv[position] == b"~"
+            is_approximate = False
+            if remaining > 1 and argv[position] in {b"~", b"="}:
+                is_approximate = argv[position] == b"~"
                 position += 1
             bound = parse_integer(argv[position]) if option == b"MAXLEN" else parse_stream_id(argv[position])
             if bound < 0:
                 raise CommandError("ERR The MAXLEN argument must be >= 0.")
-            trim = _TrimOptions(option, bound, is_rough=is_rough)
-        elif option == b"LIMIT" and left:
+            trim = _TrimOptions(option, bound, is_approximate=is_approximate)
+        elif option == b"LIMIT" and remaining:
             position += 1
             limit = parse_integer(argv[position])
             if limit < 0:
@@ -187,10 +188,10 @@ def _parse_add_or_trim_options(session: Session, argv: Argv, *, adds: bool) -> t
             raise CommandError("ERR syntax error, XTRIM must be called with a trimming strategy")
         return position, None, makes_stream
     if limit is not None:
-        if not trim.is_rough:
+        if not trim.is_approximate:
             raise CommandError("ERR syntax error, LIMIT cannot be used without the special ~ option")
         trim.limit = limit
-    elif trim.is_rough:
+    elif trim.is_approximate:
         trim.limit = min(_DEFAULT_LIMIT_BLOCKS * _block_entries_max(session), _LIMIT_MAX)
     if policy:
         _check_policy(argv[1], policy)
@@ -207,13 +208,13 @@ def _block_entries_max(session: Session) -> int:
 def add(session: Session, argv: Argv) -> Reply:
     """Appends an entry, generating its ID for `*`, and optionally trims the stream."""
     position, trim, makes_stream = _parse_add_or_trim_options(session, argv, adds=True)
-    wanted = argv[position] if position < len(argv) else b"*"
-    has_number = not wanted.endswith(b"*")
-    given = 0 if wanted == b"*" else parse_stream_id(wanted.removesuffix(b"-*"))
+    id_argument = argv[position] if position < len(argv) else b"*"
+    has_sequence = not id_argument.endswith(b"*")
+    requested_id = 0 if id_argument == b"*" else parse_stream_id(id_argument.removesuffix(b"-*"))
     fields = tuple(argv[position + 1 :])
     if not fields or len(fields) % 2:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
-    if has_number and not given:
+    if has_sequence and not requested_id:
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
     database = session.database
     key = argv[1]
@@ -224,12 +225,13 @@ def add(session: Session, argv: Argv) -> Reply:
     last_id = 0 if stream is None else stream.last_id
     if last_id == ID_MAX:
         raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
-    if wanted == b"*":
+    if id_argument == b"*":
         entry_id = max(keyspace.now_ms << SEQUENCE_BITS, last_id + 1)
-    elif not has_number and given <= last_id < given + SEQUENCE_MAX:
+    elif not has_sequence and requested_id <= last_id < requested_id + SEQUENCE_MAX:
+        # `<milliseconds>-*` names the millisecond of the last entry, so the sequence continues.
         entry_id = last_id + 1
     else:
-        entry_id = given
+        entry_id = requested_id
     if entry_id <= last_id:
         raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
     if stream is None:
@@ -242,7 +244,8 @@ def add(session: Session, argv: Argv) -> Reply:
         database.notify_key_changed(key, "t", "xtrim")
     text = format_stream_id(entry_id)
     if trim is not None and is_trimmed and trim.policy == b"KEEPREF":  # The usual case takes one effect.
-        trim_arguments = trim.effects[0][2:]
+        (xtrim,) = trim.effects
+        trim_arguments = xtrim[2:]  # The arguments after the command name and the key.
         keyspace.rewrites.append((b"XADD", key, *trim_arguments, text, *fields))
     else:
         keyspace.rewrites.append((b"XADD", key, text, *fields))
@@ -288,10 +291,10 @@ def delete_with_policy(session: Session, argv: Argv) -> Reply:
     """Deletes stream entries. KEEPREF, DELREF or ACKED selects how consumer group references are handled."""
     key = argv[1]
     stream = session.database.get_typed(argv[1], Stream)
-    policy, texts = _parse_delete_arguments(argv, 2)
+    policy, id_arguments = _parse_delete_arguments(argv, 2)
     if stream is None:
-        return [_NOT_FOUND] * len(texts)
-    return _delete_entries(session, key, stream, [parse_stream_id(text) for text in texts], policy, None)
+        return [_NOT_FOUND] * len(id_arguments)
+    return _delete_entries(session, key, stream, [parse_stream_id(text) for text in id_arguments], policy, None)
 
 
 @command("XACKDEL", -6, "write fast", "stream", keys=(1, 1, 1))
@@ -300,16 +303,16 @@ def acknowledge_and_delete(session: Session, argv: Argv) -> Reply:
     """Acknowledges pending entries of a group and deletes them, with the policies of XDELEX."""
     key = argv[1]
     stream = session.database.get_typed(argv[1], Stream)
-    policy, texts = _parse_delete_arguments(argv, 3)
+    policy, id_arguments = _parse_delete_arguments(argv, 3)
     if stream is None or argv[2] not in stream.groups:
-        return [_NOT_FOUND] * len(texts)
-    return _delete_entries(session, key, stream, [parse_stream_id(text) for text in texts], policy, argv[2])
+        return [_NOT_FOUND] * len(id_arguments)
+    return _delete_entries(session, key, stream, [parse_stream_id(text) for text in id_arguments], policy, argv[2])
 
 
 def _parse_delete_arguments(argv: Argv, position: int) -> tuple[bytes, Sequence[bytes]]:
     """Returns the policy and the IDs of XDELEX or XACKDEL. Raises CommandError."""
     policy = b""
-    texts: Sequence[bytes] = ()
+    id_arguments: Sequence[bytes] = ()
     while position < len(argv):
         option = argv[position].upper()
         if option in _DELETE_POLICIES and not policy:
@@ -318,17 +321,17 @@ def _parse_delete_arguments(argv: Argv, position: int) -> tuple[bytes, Sequence[
             count = int(argv[position + 1]) if is_integer(argv[position + 1]) else 0
             if count < 1:
                 raise CommandError("ERR Number of IDs must be a positive integer")
-            texts = argv[position + 2 : position + 2 + count]
-            if len(texts) < count:
+            id_arguments = argv[position + 2 : position + 2 + count]
+            if len(id_arguments) < count:
                 raise CommandError("ERR The `numids` parameter must match the number of arguments")
             position += 1 + count
         else:
             raise CommandError(SYNTAX)
         position += 1
-    if not texts:
+    if not id_arguments:
         raise CommandError("ERR IDS option is required")
     _check_policy(argv[1], policy)
-    return policy, texts
+    return policy, id_arguments
 
 
 def _delete_entries(

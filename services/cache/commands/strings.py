@@ -49,8 +49,11 @@ def set_string(session: Session, argv: Argv) -> Reply:
     options = parsed.names
     deadline_ms = parsed.deadline_ms
     reply = get(session, argv) if b"GET" in options else "OK"
-    if options & {b"NX", b"XX"} and (database.lookup(key) is not None) is (b"NX" in options):
-        return reply if b"GET" in options else None
+    if options & {b"NX", b"XX"}:
+        exists = database.lookup(key) is not None
+        must_exist = b"XX" in options
+        if exists != must_exist:
+            return reply if b"GET" in options else None
     _store(database, key, argv[2], deadline_ms, keeps_expiry=b"KEEPTTL" in options)
     return reply
 
@@ -61,11 +64,9 @@ def _set_conditionally(session: Session, argv: Argv, options: "_Options") -> Rep
     assert options.comparison is not None
     current = session.database.get_string(argv[1])
     before = None if current is None else bytes(current)
-    is_met = (
-        options.comparison[0] in {b"IFNE", b"IFDNE"}
-        if before is None
-        else _matches_condition(before, *options.comparison)
-    )
+    comparison, argument = options.comparison
+    is_negated = comparison in {b"IFNE", b"IFDNE"}  # A missing key differs from every value.
+    is_met = is_negated if before is None else _matches_condition(before, comparison, argument)
     if is_met:
         _store_and_replicate_as_set(session.database, argv[1], argv[2], options)
     if b"GET" in options.names:
@@ -83,11 +84,14 @@ def _store_and_replicate_as_set(database: Database, key: bytes, value: bytes, op
 
 def _matches_condition(value: bytes | bytearray, comparison: bytes, argument: bytes) -> bool:
     """Evaluates an IFEQ, IFNE, IFDEQ or IFDNE condition. Raises CommandError."""
-    if comparison in {b"IFEQ", b"IFNE"}:
-        return (value == argument) is (comparison == b"IFEQ")
+    if comparison == b"IFEQ":
+        return value == argument
+    if comparison == b"IFNE":
+        return value != argument
     if len(argument) != _DIGEST_CHARACTERS:
         raise CommandError(f"ERR must be exactly {_DIGEST_CHARACTERS} hexadecimal characters")
-    return (xxh3_64_hexdigest(value).encode() == argument.lower()) is (comparison == b"IFDEQ")
+    is_equal = xxh3_64_hexdigest(value).encode() == argument.lower()
+    return is_equal if comparison == b"IFDEQ" else not is_equal
 
 
 @command("DIGEST", 2, "readonly fast", "string", keys=(1, 1, 1))
@@ -170,9 +174,8 @@ def get_and_expire(session: Session, argv: Argv) -> Reply:
     try:
         parsed = _parse_options(session, argv, 2, {b"PERSIST"})
     except CommandError as error:
-        if (
-            str(error) != SYNTAX and database.get_string(key) is None
-        ):  # Redis looks up the key before it parses the time.
+        # Redis looks up the key before it parses the time.
+        if str(error) != SYNTAX and database.get_string(key) is None:
             return None
         raise
     options = parsed.names
@@ -227,7 +230,10 @@ def msetnx(session: Session, argv: Argv) -> Reply:
 
 def _extract_msetex_keys(argv: Argv) -> list[bytes]:
     count = int(argv[1]) if is_integer(argv[1]) else 0
-    return list(argv[2 : 2 + 2 * count : 2]) if 0 < 2 * count <= len(argv) - 2 else []
+    end = 2 + 2 * count
+    if count <= 0 or end > len(argv):
+        return []
+    return list(argv[2:end:2])
 
 
 @command("MSETEX", -4, "write denyoom movablekeys", "string", find_keys=_extract_msetex_keys)
@@ -241,9 +247,9 @@ def msetex(session: Session, argv: Argv) -> Reply:
     if not keys:
         raise CommandError("ERR wrong number of key-value pairs")
     options = _parse_options(session, argv, 2 + 2 * len(keys), {b"NX", b"XX", b"KEEPTTL"})
-    if options.names & {b"NX", b"XX"} and any(
-        (database.lookup(key) is None) is (b"XX" in options.names) for key in keys
-    ):
+    if b"NX" in options.names and any(database.lookup(key) is not None for key in keys):
+        return 0
+    if b"XX" in options.names and any(database.lookup(key) is None for key in keys):
         return 0
     for key, value in zip(keys, argv[3::2], strict=False):
         _store_and_replicate_as_set(database, key, value, options)
@@ -290,7 +296,7 @@ def _parse_options(session: Session, argv: Argv, begin: int, allowed: set[bytes]
     options = _Options()
     expiry = None
     names = options.names
-    rest = list(argv[: begin - 1 : -1])
+    rest = list(argv[: begin - 1 : -1])  # Reversed, so that `pop` returns the arguments in order.
     while rest:
         option = rest.pop().upper()
         names.add(option)
@@ -300,7 +306,9 @@ def _parse_options(session: Session, argv: Argv, begin: int, allowed: set[bytes]
             raise CommandError(SYNTAX)
         elif option in _COMPARISONS:
             options.comparison = option, rest.pop()
-    if len(names & {b"NX", b"XX", *_COMPARISONS}) > 1 or len(names & {*_EXPIRY_OPTIONS, b"KEEPTTL", b"PERSIST"}) > 1:
+    conditions = names & {b"NX", b"XX", *_COMPARISONS}
+    expirations = names & {*_EXPIRY_OPTIONS, b"KEEPTTL", b"PERSIST"}
+    if len(conditions) > 1 or len(expirations) > 1:
         raise CommandError(SYNTAX)
     if expiry is not None:
         options.deadline_ms = _parse_expiry_option(session, argv, *expiry)
@@ -348,12 +356,12 @@ def decrby(session: Session, argv: Argv) -> Reply:
 def _increment(session: Session, key: bytes, amount: int) -> int:
     database = session.database
     value = database.get_string(key)
-    sum_ = (0 if value is None else parse_integer(value)) + amount
-    if not INTEGER_MIN <= sum_ <= INTEGER_MAX:
+    total = (0 if value is None else parse_integer(value)) + amount
+    if not INTEGER_MIN <= total <= INTEGER_MAX:
         raise CommandError("ERR increment or decrement would overflow")
-    database.put(key, b"%d" % sum_)
+    database.put(key, b"%d" % total)
     database.notify_key_changed(key, "$", "incrby")
-    return sum_
+    return total
 
 
 @command("INCRBYFLOAT", 3, "write denyoom fast", "string", keys=(1, 1, 1))
@@ -362,10 +370,10 @@ def incrbyfloat(session: Session, argv: Argv) -> Reply:
     database = session.database
     key = argv[1]
     value = database.get_string(key)
-    sum_ = add_long_doubles(b"0" if value is None else value, argv[2])
-    database.put(key, sum_)
+    total = add_long_doubles(b"0" if value is None else value, argv[2])
+    database.put(key, total)
     database.notify_key_changed(key, "$", "incrbyfloat")
-    return sum_
+    return total
 
 
 # ---- Substrings
@@ -476,10 +484,10 @@ def lcs(session: Session, argv: Argv) -> Reply:
     if b"IDX" not in options:
         return b"".join(one[begin : begin + size] for begin, _, size in reversed(parts))
     matches: list[Reply] = []
-    for i, j, size in parts:
+    for start_in_one, start_in_other, size in parts:
         if size < length_min:
             continue
-        match: list[Reply] = [[i, i + size - 1], [j, j + size - 1]]
+        match: list[Reply] = [[start_in_one, start_in_one + size - 1], [start_in_other, start_in_other + size - 1]]
         if b"WITHMATCHLEN" in options:
             match.append(size)
         matches.append(match)

@@ -16,6 +16,7 @@ from typing import TypeAlias, TypeVar
 from services.cache.reply import NULL_ARRAY_REPLY, CommandError, Reply
 
 Argv: TypeAlias = Sequence[bytes]
+_UNLIMITED_WORDS = 1 << 62
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,14 +63,18 @@ class Command:
     untimed: int = 0
     """A bit mask for latency sampling: a call is timed only if the call count has none of these bits set."""
     words_min: int = 0
-    words_max: int = 1 << 62
+    words_max: int = _UNLIMITED_WORDS
+    """The maximum length of the argv. Both bounds are derived from `arity`."""
 
     def keys_of(self, argv: Argv) -> list[bytes]:
         """Returns the keys of a call. `argv` must satisfy the command's arity."""
         if self.find_keys is not None:
             return self.find_keys(argv)
         first, last, step = self.keys
-        return list(argv[first : (last % len(argv)) + 1 : step]) if first else []
+        if not first:
+            return []
+        last_position = last % len(argv)  # A negative position counts from the end.
+        return list(argv[first : last_position + 1 : step])
 
 
 _CATEGORIES_IN_ORDER = (
@@ -142,15 +147,27 @@ def command(
     """Registers a command handler. A two-word name registers a subcommand."""
 
     def register(run: HandlerT) -> HandlerT:
-        low = name.lower().replace(" ", "|")
-        bounds = (abs(arity), arity if arity > 0 else 1 << 62)
-        known = frozenset(flags.split())
-        has_effects = not known.isdisjoint({"write", "may_replicate"})
-        categories = _acl_categories(low, known, "" if run is _reject_unknown_subcommand else group)
-        may_block = "blocking" in known or low in _LOGINS
-        untimed = _SAMPLING_MASK if not may_block and ("fast" in known or low in _CONSTANT_TIME) else 0
-        entry = Command(low, arity, known, group, keys, run, find_keys, has_effects, categories, untimed, *bounds)
-        container, _, subcommand = low.partition("|")
+        full_name = name.lower().replace(" ", "|")
+        flag_set = frozenset(flags.split())
+        has_effects = not flag_set.isdisjoint({"write", "may_replicate"})
+        categories = _acl_categories(full_name, flag_set, "" if run is _reject_unknown_subcommand else group)
+        may_block = "blocking" in flag_set or full_name in _LOGINS
+        is_fast = "fast" in flag_set or full_name in _CONSTANT_TIME
+        entry = Command(
+            name=full_name,
+            arity=arity,
+            flags=flag_set,
+            group=group,
+            keys=keys,
+            run=run,
+            find_keys=find_keys,
+            has_effects=has_effects,
+            categories=categories,
+            untimed=_SAMPLING_MASK if is_fast and not may_block else 0,
+            words_min=abs(arity),
+            words_max=arity if arity > 0 else _UNLIMITED_WORDS,
+        )
+        container, _, subcommand = full_name.partition("|")
         if subcommand:
             if container not in SUBCOMMANDS:
                 SUBCOMMANDS[container] = {}
@@ -158,30 +175,37 @@ def command(
                     command(container.upper(), -2, "", group)(_reject_unknown_subcommand)
                 command(f"{container.upper()} HELP", 2, "loading stale", group)(_help)
             SUBCOMMANDS[container][subcommand] = entry
-            for name_ in (container.encode(), container.upper().encode()):
-                SIMPLE_COMMANDS.pop(name_, None)
+            for spelling in (container.encode(), container.upper().encode()):
+                SIMPLE_COMMANDS.pop(spelling, None)
         else:
-            for name_ in (low.encode(), low.upper().encode()):
-                COMMANDS[name_] = SIMPLE_COMMANDS[name_] = entry
+            for spelling in (full_name.encode(), full_name.upper().encode()):
+                COMMANDS[spelling] = SIMPLE_COMMANDS[spelling] = entry
         return run
 
     return register
 
 
 def _acl_categories(name: str, flags: frozenset[str], group: str) -> frozenset[str]:
-    found = {
-        "fast" if "fast" in flags else "slow",
-        _BY_GROUP.get(group, group),
-        *_EXTRA_CATEGORIES.get(name.partition("|")[0], ()),
-    }
-    for flag in flags & _BY_FLAG.keys() - ({"readonly"} if group == "scripting" else set()):
-        found |= _BY_FLAG[flag]
-    return frozenset(_CATEGORIES.get(name, found - {""}))
+    """Returns the ACL categories of a command."""
+    if name in _CATEGORIES:
+        return frozenset(_CATEGORIES[name])
+    categories = {"fast" if "fast" in flags else "slow"}
+    group_category = _BY_GROUP.get(group, group)
+    if group_category:
+        categories.add(group_category)
+    container, _, _ = name.partition("|")
+    categories.update(_EXTRA_CATEGORIES.get(container, ()))
+    if group == "scripting":
+        flags -= {"readonly"}
+    for flag in flags:
+        categories.update(_BY_FLAG.get(flag, ()))
+    return frozenset(categories)
 
 
 def iter_all_commands() -> Iterator[Command]:
     """Yields every command, each followed by its subcommands."""
-    for entry in {entry.name: entry for entry in COMMANDS.values()}.values():
+    by_name = {entry.name: entry for entry in COMMANDS.values()}  # COMMANDS has two spellings of each name.
+    for entry in by_name.values():
         yield entry
         yield from SUBCOMMANDS.get(entry.name, {}).values()
 
@@ -210,13 +234,14 @@ def _help(_: object, argv: Argv) -> Reply:
     container = argv[0].decode()
     lines = [f"{container.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
     for name, entry in sorted(SUBCOMMANDS[container.lower()].items()):
-        lines += [name.upper(), f"    {(entry.run.__doc__ or '').splitlines()[0]}"]
+        summary = (entry.run.__doc__ or "").splitlines()[0]
+        lines += [name.upper(), f"    {summary}"]
     return lines
 
 
 def lookup_command(argv: Argv) -> Command | None:
     """Looks up a command or subcommand. Returns the parent command if the subcommand is unknown."""
-    found = COMMANDS.get(argv[0]) or COMMANDS.get(argv[0].lower())
-    if found is not None and len(argv) > 1 and found.name in SUBCOMMANDS:
-        return SUBCOMMANDS[found.name].get(argv[1].lower().decode("latin-1"), found)
-    return found
+    entry = COMMANDS.get(argv[0]) or COMMANDS.get(argv[0].lower())
+    if entry is not None and len(argv) > 1 and entry.name in SUBCOMMANDS:
+        return SUBCOMMANDS[entry.name].get(argv[1].lower().decode("latin-1"), entry)
+    return entry

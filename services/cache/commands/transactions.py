@@ -39,58 +39,60 @@ def execute(session: Session, _: Argv) -> Reply:
         raise CommandError("ERR EXEC without MULTI")
     queued = session.queued
     is_changed = session.is_watched_key_changed
-    is_broken = session.is_transaction_aborted
+    is_aborted = session.is_transaction_aborted
     if is_changed and session.request is not None:
         session.request.find_resources(iter, (key for _, key in session.watched))
     end_transaction(session)
     memory = session.keyspace.memory
-    if (
-        memory is not None
-        and memory.is_exhausted
-        and any(_is_queued_command_denied_on_oom(session, argv) for argv in queued)
-    ):
+    is_out_of_memory = memory is not None and memory.is_exhausted
+    if is_out_of_memory and any(_is_queued_command_denied_on_oom(session, argv) for argv in queued):
         raise CommandError(f"EXECABORT Transaction discarded because of: {OutOfMemory()}")
-    if is_broken:
+    if is_aborted:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
-    if sum(map(len, chain.from_iterable(queued))) > COMMAND_BYTES_MAX:
+    queued_bytes = sum(map(len, chain.from_iterable(queued)))
+    if queued_bytes > COMMAND_BYTES_MAX:
         raise CommandError(f"EXECABORT Transaction discarded because of: {TOO_LONG}")
     if is_changed:
         session.node.requests.report_watch_conflict(session)
         return NULL_ARRAY_REPLY
     replies = list[Reply]()
     guard = session.node.guard
-    bytes_left = effect_bytes_left = reply_bytes_max(session)
+    reply_bytes_left = effect_bytes_left = reply_bytes_max(session)
     effects = session.keyspace.effects
-    counted = len(effects or ())
+    counted_effects = len(effects or ())
     usages = session.keyspace.statistics.usages
     first_failure: tuple[Argv, str] | None = None
-    may_wait, session.may_wait = session.may_wait, False
+    may_wait = session.may_wait
+    session.may_wait = False
     try:
         for argv in queued:
             try:
-                if effects and len(effects) > counted:
-                    effect_bytes_left -= sum([sum(map(len, effect)) for _, effect in effects[counted:]])
-                    counted = len(effects)
+                if effects and len(effects) > counted_effects:
+                    for _database, effect in effects[counted_effects:]:
+                        effect_bytes_left -= sum(map(len, effect))
+                    counted_effects = len(effects)
                 entry = guard.validate(session, argv, "multi")
                 if effect_bytes_left < 0 and "readonly" not in entry.flags:  # A script can write too.
                     raise CommandError(WRITES_TOO_LARGE)
                 reply = guard.execute(session, entry, argv)
                 usages[entry.name].request_offset -= 1
                 assert type(reply) is not BlockOnKeys
-                if type(reply) is not int and reply is not None and reply != "OK":
-                    if bytes_left < 0:
+                is_small = type(reply) is int or reply is None or reply == "OK"
+                if not is_small:
+                    if reply_bytes_left < 0:
                         reply = CommandError(REPLY_DISCARDED)
                         first_failure = first_failure or (argv, REPLY_DISCARDED)
-                    bytes_left -= estimate_bytes(reply)
+                    reply_bytes_left -= estimate_bytes(reply)
                 replies.append(reply)  # type: ignore[arg-type]
             except CommandError as error:
                 session.keyspace.statistics.count_error(error)
                 text = str(error)
                 first_failure = first_failure or (argv, text)
-                replies.append(
-                    CommandError(text[:_SHORT_ERROR_CHARACTERS]) if bytes_left < 0 else error.with_traceback(None)
-                )
-                bytes_left -= len(text)
+                if reply_bytes_left < 0:
+                    replies.append(CommandError(text[:_SHORT_ERROR_CHARACTERS]))
+                else:
+                    replies.append(error.with_traceback(None))
+                reply_bytes_left -= len(text)
     finally:
         session.may_wait = may_wait
     if first_failure is not None:
@@ -131,10 +133,13 @@ def unwatch(session: Session, _: Argv) -> Reply:
 
 def calls_of(session: Session, entry: Command, argv: Argv) -> list[tuple[Command, Argv]]:
     """Returns a command with its arguments, and for EXEC also the queued commands."""
-    called = [(entry, argv)]
+    calls = [(entry, argv)]
     if entry.name == "exec":
-        called += [(found, each) for each in session.queued or () if (found := lookup_command(each)) is not None]
-    return called
+        for queued_argv in session.queued or ():
+            queued_entry = lookup_command(queued_argv)
+            if queued_entry is not None:
+                calls.append((queued_entry, queued_argv))
+    return calls
 
 
 def _is_queued_command_denied_on_oom(session: Session, argv: Argv) -> bool:

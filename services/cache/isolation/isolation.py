@@ -60,9 +60,11 @@ class NetworkPartitionMode:
         self._after_s = after_s
         self._leader_seen_s = clock.monotonic_s()
         self._stopped_s = clock.monotonic_s()
+        """The time at which this node last stopped recording offline writes."""
         self._merged: dict[int, int] = {}
         """By member ID, the position up to which its offline log is merged, including uncommitted merges."""
         self._merged_epoch = 0
+        """The epoch in which `_merged` was last copied from the replicated state."""
         self._has_merged = asyncio.Event()
         state.time.observe(log.last_timestamp)
 
@@ -87,9 +89,14 @@ class NetworkPartitionMode:
 
     def call_when_committed(self, release: Callable[[], None]) -> None:
         """Calls the callback once the writes in the offline log have been synced to disk."""
-        synced = self._log.pending_sync
-        if synced is not None:
-            synced.add_done_callback(lambda synced: None if synced.cancelled() or synced.exception() else release())
+
+        def release_if_synced(sync: "asyncio.Future[int]") -> None:
+            if not sync.cancelled() and sync.exception() is None:
+                release()
+
+        pending_sync = self._log.pending_sync
+        if pending_sync is not None:
+            pending_sync.add_done_callback(release_if_synced)
         elif self._log.failure is None:
             asyncio.get_running_loop().call_soon(release)  # After the replies whose sync has just finished.
 
@@ -104,20 +111,17 @@ class NetworkPartitionMode:
             if self._log.failure is not None:
                 raise self._log.failure
             now_s = self._clock.monotonic_s()
+            is_leader_overdue = self._after_s is not None and now_s - self._leader_seen_s >= self._after_s
             if self._replica.leadership.leader:
                 self._leader_seen_s = now_s
                 if self.is_open:
                     self._dispatch(Event.QUORUM_RESTORED)
                 if self._primary.address is not None:
                     await self._send_offline_log()
-            elif (
-                self._after_s is not None
-                and now_s - self._leader_seen_s >= self._after_s
-                and self._can_enter_partitioned_mode
-            ):
+            elif is_leader_overdue and self._can_enter_partitioned_mode:
                 await self._log.open_wal()
                 await self._log.drop_through(self.merged_until)
-                if self._can_enter_partitioned_mode:
+                if self._can_enter_partitioned_mode:  # The state may have changed during the disk operations.
                     self._dispatch(Event.QUORUM_LOST)
 
     @property
@@ -126,9 +130,9 @@ class NetworkPartitionMode:
         replica = self._replica
         status = self._replica.status
         is_behind = replica.group.is_restoring or status.applied_index < status.commit_index
-        return not (
-            replica.leadership.leader or self.is_open or is_behind or replica.recovery_status or self._primary.is_local
-        )
+        if replica.leadership.leader or self.is_open or is_behind:
+            return False
+        return not replica.recovery_status and not self._primary.is_local
 
     # ---- actions
 
@@ -136,7 +140,8 @@ class NetworkPartitionMode:
         """Applies the unmerged writes of earlier partitions, and records new writes in the offline log."""
         state = self._state
         _log.warning("no majority is reachable: serving clients alone")
-        if entries := [decode_entry(data) for data in self._log.oldest_entries(BYTES_MAX)]:
+        entries = [decode_entry(data) for data in self._log.oldest_entries(BYTES_MAX)]
+        if entries:
             state.roles.has_diverged = True
             merge_entries(state.node, state.changes or ChangeHistory(), self._replica.member_id, entries)
         state.node.set_journal(self._append_to_offline_log)
@@ -178,11 +183,8 @@ class NetworkPartitionMode:
                         await self._has_merged.wait()
                 await self._log.drop_through(last)
             applied = state.progress.heard
-            if (
-                state.changes is not None
-                and applied > state.progress.settled.get(member, 0)
-                and self._has_committed_keys
-            ):
+            is_watermark_behind = state.changes is not None and applied > state.progress.settled.get(member, 0)
+            if is_watermark_behind and self._has_committed_keys:
                 await self._replica.propose(encode(AdvanceMergeWatermark(member, applied)), timeout_s=OFFER_TIMEOUT_S)
         except (ReplicaError, TimeoutError) as error:
             _log.info("the primary has not merged this node's offline log yet", extra={"reason": str(error)})
@@ -204,7 +206,8 @@ class NetworkPartitionMode:
         """Returns the address that serves this node's clients: "" for this node, or None if they must wait."""
         if self.is_open:
             return ""
-        is_held = self._log.last_timestamp and self._clock.monotonic_s() < self._stopped_s + MERGE_WAIT_S
+        has_unmerged = self._log.last_timestamp != 0
+        is_held = has_unmerged and self._clock.monotonic_s() < self._stopped_s + MERGE_WAIT_S
         return None if is_held else self._primary.address
 
     async def close(self) -> None:
@@ -230,11 +233,11 @@ class NetworkPartitionMode:
         if self._merged_epoch != state.epoch:
             self._merged_epoch = state.epoch
             self._merged = dict(state.progress.merged)
-        new = [entry for entry in map(decode_entry, offer.entries) if not self.is_merged(member, entry.time)]
-        if new:
-            state.time.observe(new[-1].time)
-            self._merged[member] = new[-1].time
+        unmerged = [entry for entry in map(decode_entry, offer.entries) if not self.is_merged(member, entry.time)]
+        if unmerged:
+            state.time.observe(unmerged[-1].time)
+            self._merged[member] = unmerged[-1].time
             self._journal.merge_offline_writes(
-                partial(merge_entries, state.node, state.changes or ChangeHistory(), member, new)
+                partial(merge_entries, state.node, state.changes or ChangeHistory(), member, unmerged)
             )
             state.node.flush_effects()

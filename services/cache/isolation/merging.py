@@ -11,7 +11,7 @@ A node has not observed the changes that reached the cluster after `base`, the l
 """
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 from msgspec.msgpack import Decoder, Encoder
@@ -72,15 +72,17 @@ class MergeOffer(Command[CacheState, None], tag="Offer"):
 
 def mergeable_effects(keyspace: Keyspace, effects: Sequence[Effect]) -> list[tuple[int, list[bytes]]]:
     """Returns the write commands to merge, excluding expirations and cached HyperLogLog counts."""
-    kept = list[tuple[int, list[bytes]]]()
+    mergeable = list[tuple[int, list[bytes]]]()
     remaining_bytes = LOGGED_VALUES_TOTAL_BYTES_MAX
     for number, argv in effects:
         command = lookup_command(argv)
-        if command is None or "write" not in command.flags or tuple(argv[::2]) == (b"PEXPIREAT", b"0"):
+        if command is None or "write" not in command.flags:
+            continue
+        if tuple(argv[::2]) == (b"PEXPIREAT", b"0"):  # `PEXPIREAT key 0` means that a key expired or was evicted.
             continue
         if command.name == "hpexpireat":  # Fields have expired. Clients cannot send this command here.
             continue
-        kept.append((number, list(argv)))
+        mergeable.append((number, list(argv)))
         value = keyspace.databases[number].peek(argv[1]) if command.name == "pexpireat" else None
         if value is None:
             continue
@@ -88,8 +90,8 @@ def mergeable_effects(keyspace: Keyspace, effects: Sequence[Effect]) -> list[tup
         if len(data) <= min(LOGGED_VALUE_BYTES_MAX, remaining_bytes):
             remaining_bytes -= len(data)
             # The key may expire on other nodes before they learn of its extended TTL.
-            kept.append((number, [b"RESTORE", argv[1], argv[2], data, b"ABSTTL"]))
-    return kept
+            mergeable.append((number, [b"RESTORE", argv[1], argv[2], data, b"ABSTTL"]))
+    return mergeable
 
 
 def merge_entries(
@@ -102,16 +104,17 @@ def merge_entries(
     changes.index_batches()
     effects = list[Effect]()
     times = list[int]()
-    kept, keyspace.effects = keyspace.effects, []
+    pending_effects = keyspace.effects
+    keyspace.effects = []
     for entry in entries:
         for number, argv in entry.effects:
             session.database = keyspace.ensure_database(number)
-            for unit in split_into_changes(argv):
-                for each in _ConflictResolver(changes, session.database, member, entry).resolve(unit):
-                    command = lookup_command(each)
+            for change in split_into_changes(argv):
+                for resolved_argv in _ConflictResolver(changes, session.database, member, entry).resolve(change):
+                    command = lookup_command(resolved_argv)
                     assert command is not None
                     try:
-                        node.call(session, command, each)
+                        node.call(session, command, resolved_argv)
                     except CommandError as error:
                         # The key now has a different type.
                         _log.warning("a change is not merged", extra={"command": command.name, "reason": str(error)})
@@ -120,7 +123,7 @@ def merge_entries(
         effects += keyspace.effects
         times += [entry.time] * len(keyspace.effects)
         keyspace.effects = []
-    keyspace.effects = kept
+    keyspace.effects = pending_effects
     return effects, MergeRecord(member, entries[-1].time, times)
 
 
@@ -129,77 +132,82 @@ class _ConflictResolver:
 
     def __init__(self, changes: ChangeHistory, database: Database, member: int, entry: OfflineLogEntry) -> None:
         self._database = database
-        self._last = changes.last
+        self._last_change = changes.last
         self._member = member
         self._entry = entry
 
-    def resolve(self, unit: KeyOrElementChange) -> Iterator[Argv]:
+    def resolve(self, change: KeyOrElementChange) -> Iterator[Argv]:
         """Yields the commands that apply the part of an offline write that wins against concurrent writes."""
-        assert unit.key is not None
-        if unit.kind is ChangeKind.JOINS:
-            yield unit.words
-        elif unit.kind is ChangeKind.ADDS:
-            if not self._is_superseded(unit.key, unit.part, ChangeKind.OVERWRITES):
-                yield unit.words
-        elif unit.kind is ChangeKind.EXPIRY:
-            if self._expires_later(unit):
-                yield unit.words
-        elif unit.words[0] == b"RESTORE":
-            is_gone = self._has_unobserved_change(ChangeKind.OVERWRITES, unit.key) or self._has_unobserved_change(
-                ChangeKind.OVERWRITES, None
-            )
-            if self._database.peek(unit.key) is None and not is_gone:
-                yield unit.words
-        elif unit.words[0] == b"DEL":
-            yield from self._resolve_delete(unit.key)
-        elif unit.words[0].upper() == b"SREM":
-            if not self._has_unobserved_change(ChangeKind.JOINS, unit.key, unit.part):
-                yield unit.words
-        elif not self._is_superseded(unit.key, unit.part, ChangeKind.OVERWRITES, ChangeKind.ADDS):
-            yield unit.words
+        assert change.key is not None
+        if change.kind is ChangeKind.JOINS:
+            yield change.words
+        elif change.kind is ChangeKind.ADDS:
+            if not self._is_superseded(change.key, change.part, ChangeKind.OVERWRITES):
+                yield change.words
+        elif change.kind is ChangeKind.EXPIRY:
+            if self._expires_later(change):
+                yield change.words
+        elif change.words[0] == b"RESTORE":
+            is_overwritten = self._has_unobserved_change(ChangeKind.OVERWRITES, change.key)
+            is_gone = is_overwritten or self._has_unobserved_change(ChangeKind.OVERWRITES, None)  # A flush.
+            if self._database.peek(change.key) is None and not is_gone:
+                yield change.words
+        elif change.words[0] == b"DEL":
+            yield from self._resolve_delete(change.key)
+        elif change.words[0].upper() == b"SREM":
+            if not self._has_unobserved_change(ChangeKind.JOINS, change.key, change.part):
+                yield change.words
+        elif not self._is_superseded(change.key, change.part, ChangeKind.OVERWRITES, ChangeKind.ADDS):
+            yield change.words
 
     def _is_superseded(self, key: bytes, part: bytes | None, *kinds: ChangeKind) -> bool:
         """Returns whether the cluster changed the key or element, or overwrote the key, after the offline write."""
         number = self._database.number
-        changes = [self._last(kind, number, key, part) for kind in kinds]
+        changes = [self._last_change(kind, number, key, part) for kind in kinds]
         changes += [
-            self._last(ChangeKind.OVERWRITES, *place)
-            for place in ((number, key), (number, None), (ALL_DATABASES, None))
+            self._last_change(ChangeKind.OVERWRITES, number, key),
+            self._last_change(ChangeKind.OVERWRITES, number, None),  # A flush of this database.
+            self._last_change(ChangeKind.OVERWRITES, ALL_DATABASES, None),
         ]
         return any(change.time > self._entry.time for change in changes)
 
     def _has_unobserved_change(self, kind: ChangeKind, key: bytes | None, part: bytes | None = None) -> bool:
         """Returns whether another node made a change to the key or element that the offline writer had not seen."""
-        change = self._last(kind, self._database.number, key, part)
+        change = self._last_change(kind, self._database.number, key, part)
         return change.arrived > self._entry.base and change.member != self._member
 
-    def _expires_later(self, unit: KeyOrElementChange) -> bool:
-        assert unit.key is not None
+    def _expires_later(self, change: KeyOrElementChange) -> bool:
+        """Returns whether an offline change of a key's expiry has no conflict, or makes the key expire later."""
+        assert change.key is not None
         if not (
-            self._has_unobserved_change(ChangeKind.EXPIRY, unit.key)
-            or self._has_unobserved_change(ChangeKind.OVERWRITES, unit.key)
+            self._has_unobserved_change(ChangeKind.EXPIRY, change.key)
+            or self._has_unobserved_change(ChangeKind.OVERWRITES, change.key)
         ):
             return True
-        current_ms = self._database.deadlines.get(unit.key)
-        return current_ms is not None and (len(unit.words) == 2 or int(unit.words[2]) > current_ms)
+        current_ms = self._database.deadlines.get(change.key)
+        if current_ms is None:
+            return False
+        is_persist = len(change.words) == 2
+        return is_persist or int(change.words[2]) > current_ms
 
     def _resolve_delete(self, key: bytes) -> Iterator[Argv]:
         """Yields commands that merge an offline DEL. Keeps elements that its node had not seen or that are newer."""
         if self._is_superseded(key, None, ChangeKind.OVERWRITES, ChangeKind.ADDS):
             return
         value = self._database.peek(key)
-        is_kept: Callable[[bytes], bool]
-        if isinstance(value, SetValue):
-            is_kept = lambda part: self._has_unobserved_change(ChangeKind.JOINS, key, part)  # noqa: E731
-        elif isinstance(value, Hash | SortedSet):
-            is_kept = lambda part: self._is_superseded(key, part, ChangeKind.OVERWRITES, ChangeKind.ADDS)  # noqa: E731
-        else:
-            if not isinstance(value, ListValue) or not self._has_unobserved_change(ChangeKind.JOINS, key):
+        if not isinstance(value, SetValue | Hash | SortedSet):
+            has_new_elements = isinstance(value, ListValue) and self._has_unobserved_change(ChangeKind.JOINS, key)
+            if not has_new_elements:
                 yield b"DEL", key
             return
         parts = value.members_and_values()[0]
-        removed = [part for part in parts if not is_kept(part)]
+        if isinstance(value, SetValue):
+            removed = [part for part in parts if not self._has_unobserved_change(ChangeKind.JOINS, key, part)]
+        else:
+            kinds = ChangeKind.OVERWRITES, ChangeKind.ADDS
+            removed = [part for part in parts if not self._is_superseded(key, part, *kinds)]
         if len(removed) == len(parts):
             yield b"DEL", key
         elif removed:
-            yield _REMOVALS[Hash if isinstance(value, Hash) else type(value)], key, *removed
+            value_type = Hash if isinstance(value, Hash) else type(value)  # An ExpiringHash counts as a Hash.
+            yield _REMOVALS[value_type], key, *removed

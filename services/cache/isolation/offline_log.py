@@ -28,6 +28,7 @@ class OfflineLog:
         self._wal: Wal | None = None
         """The write-ahead log, or None until this node first loses its majority."""
         self._entries: deque[tuple[int, bytes]] = deque()
+        """The timestamp and the encoded form of each entry."""
         self._bytes = 0
         self._last_sync: asyncio.Future[int] | None = None
         """A future that completes when all entries appended so far are synced to disk."""
@@ -41,7 +42,7 @@ class OfflineLog:
         return log
 
     async def open_wal(self) -> None:
-        """Opens the WAL for appending. Raises OSError."""
+        """Opens the WAL for appending, in the first numbered folder that is not corrupted. Raises OSError."""
         numbers = count(1)
         while self._wal is None:
             runtime = self._runtime
@@ -97,8 +98,12 @@ class OfflineLog:
 
     async def drop_through(self, until: int) -> None:
         """Drops the entries up to timestamp `until`, which the cluster has merged."""
-        while self._entries and self._entries[0][0] <= until:
-            self._bytes -= len(self._entries.popleft()[1])
+        while self._entries:
+            timestamp, data = self._entries[0]
+            if timestamp > until:
+                break
+            self._entries.popleft()
+            self._bytes -= len(data)
         if not self._entries and self._wal is not None:
             await self._wal.drop_before(self._wal.next_lsn)
 

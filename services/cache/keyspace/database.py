@@ -41,7 +41,7 @@ class Database:
     """The last access time of each hash slot, in milliseconds."""
 
     def __init__(self, keyspace: "Keyspace", number: int) -> None:
-        object.__setattr__(self, "__class__", _UnusedDatabase)
+        object.__setattr__(self, "__class__", _UnusedDatabase)  # It creates `slots` and `used_ms` on first use.
         self.keyspace = keyspace
         self.number = number
         self.count = 0
@@ -56,17 +56,19 @@ class Database:
 
     def lookup(self, key: bytes) -> Value | None:
         """Returns the value of an unexpired key, and records the access."""
-        number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
-        value = self.slots[number].get(key)
+        # This inlines `slot_of` for keys without a hash tag, to save a call.
+        slot_number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
+        value = self.slots[slot_number].get(key)
         keyspace = self.keyspace
         deadlines = self.deadlines.buckets
-        if value is None or (deadlines and deadlines[number].first_ms <= keyspace.now_ms and self._expire_if_due(key)):
+        may_be_expired = deadlines and deadlines[slot_number].first_ms <= keyspace.now_ms
+        if value is None or (may_be_expired and self._expire_if_due(key)):
             keyspace.misses += 1
             if keyspace.missed_keys is not None:
                 keyspace.missed_keys.append((self, key))
             return None
         keyspace.hits += 1
-        self.used_ms[number] = keyspace.now_ms
+        self.used_ms[slot_number] = keyspace.now_ms
         if keyspace.on_access is not None:
             keyspace.on_access(key)
         return value
@@ -127,15 +129,17 @@ class Database:
 
     def put(self, key: bytes, value: Value) -> None:
         """Stores a value, keeping the key's expiry. The caller must call `notify_key_changed`."""
-        number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
-        slot = self.slots[number]
+        slot_number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
+        slot = self.slots[slot_number]
         if key not in slot:
             self.count += 1
             if len(slot) == buckets.KEYS_MAX:
-                slot = self.split_bucket(number)
+                slot = self.split_bucket(slot_number)
             if self.keyspace.listener is not None:
                 self.keyspace.listener(self, key, "n", "new")
-        slot[key] = intern_number(value, value) if type(value) is bytes and len(value) <= DIGITS_MAX else value
+        if type(value) is bytes and len(value) <= DIGITS_MAX:
+            value = intern_number(value, value)
+        slot[key] = value
         if type(value) is ExpiringHash:
             self.field_deadlines.set(key, value.first_deadline_ms)
         if self.keyspace.on_access is not None:
@@ -159,7 +163,8 @@ class Database:
             halves = buckets.split_slot_range(self.slots, number)
             if halves is None:
                 break
-            upper = {key: bucket[key] for key in buckets.keys_at_or_above_slot(bucket, halves[1].start)}
+            _, upper_slots = halves
+            upper = {key: bucket[key] for key in buckets.keys_at_or_above_slot(bucket, upper_slots.start)}
             lower = {key: value for key, value in bucket.items() if key not in upper}
             for slots, half in zip(halves, (lower, upper), strict=True):
                 self.slots[slots.start : slots.stop] = [half] * len(slots)
@@ -185,15 +190,15 @@ class Database:
         missing, has expired or is not exactly of class `kind`, the key has an observer, or memory is limited.
         """
         keyspace = self.keyspace
-        number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
-        value = self.slots[number].get(key)
+        slot_number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
+        value = self.slots[slot_number].get(key)
         expiring = self.deadlines.buckets
         if keyspace.memory is not None or not self.try_prepare_silent_write(key):
             return None
         if type(value) is kind:
-            if expiring and expiring[number].first_ms <= keyspace.now_ms and self.has_expired(key):
+            if expiring and expiring[slot_number].first_ms <= keyspace.now_ms and self.has_expired(key):
                 return None
-            self.used_ms[number] = keyspace.now_ms
+            self.used_ms[slot_number] = keyspace.now_ms
             return value
         if value is not None or not creates:
             return None
@@ -332,7 +337,7 @@ class Keyspace:
         self.selectable_count = databases
         """The number of databases that clients can use."""
         self.databases = [Database(self, number) for number in range(databases)]
-        """It has more than `selectable_count` items if replicated data was written with a higher `cache.databases`."""
+        """The databases. They exceed `selectable_count` if data was written with a higher `cache.databases`."""
         self.now_ms = 0
         """The cached current time, which is constant during a command, transaction or script."""
         self.update_time()
@@ -367,6 +372,7 @@ class Keyspace:
         self.on_access: Callable[[bytes], None] | None = None
         """A callback that receives each accessed key, or None if accesses are not recorded."""
         self.frozen: CopyOnWriteView | None = None
+        """The newest open snapshot, which must save a key's value before a write; None if there is none."""
         self.served_shards: bytes | None = None
         """Flags for the shards that this node may write: one per shard of database 0, then one for all other databases.
         None means all shards. Unflagged shards change only through replication.
@@ -416,7 +422,10 @@ class Keyspace:
 
     def is_key_writable(self, database: Database, key: bytes) -> bool:
         """Returns whether this node may write a key."""
-        return self.served_shards is None or bool(self.served_shards[SHARDS if database.number else shard_of(key)])
+        if self.served_shards is None:
+            return True
+        flag_index = SHARDS if database.number else shard_of(key)
+        return bool(self.served_shards[flag_index])
 
     def locally_served_prefix(self, database: Database, calls: list[list[bytes]]) -> list[list[bytes]]:
         """Returns the longest prefix of `calls` that consists of commands whose key this node serves."""
@@ -429,11 +438,14 @@ class Keyspace:
         """Invalidates WATCH on keys that exist in `databases` and wakes blocked clients, before a flush or swap."""
         self.changes += 1
         numbers = {database.number for database in databases}
-        for db_key in [db_key for db_key in self.watchers if db_key[0] in numbers]:
-            if any(database.peek(db_key[1]) is not None for database in databases):
-                for watcher in self.watchers.pop(db_key):
+        watched = [(number, key) for number, key in self.watchers if number in numbers]
+        for number, key in watched:
+            if any(database.peek(key) is not None for database in databases):
+                for watcher in self.watchers.pop((number, key)):
                     watcher.is_watched_key_changed = True
-        self.ready |= dict.fromkeys(db_key for db_key in self.blocked_keys if db_key[0] in numbers)
+        for number, key in self.blocked_keys:
+            if number in numbers:
+                self.ready[number, key] = None
 
     def expire(self, database: Database, key: bytes) -> None:
         """Deletes an expired key, unless expiry is paused or another node serves the key."""
@@ -446,7 +458,7 @@ class Keyspace:
         if self.frozen is not None:
             self.frozen.save_before_write([key])
         memory = None if self.memory is None or self.memory.is_measuring else self.memory
-        before = 0 if memory is None else memory.size_of_keys([key])
+        size_before = 0 if memory is None else memory.size_of_keys([key])
         for field in fields:
             value.pop(field)
         remaining = database.reindex_field_deadlines(key, value)
@@ -456,20 +468,24 @@ class Keyspace:
             self.effects.append((database.number, (b"HPEXPIREAT", key, b"0", b"FIELDS", b"%d" % len(fields), *fields)))
         changes = self.changes
         database.notify_elements_removed(key, remaining, "h", "hexpired")
-        self.changes = changes
+        self.changes = changes  # Expiry must not count as a change by the current command.
         if memory is not None:
-            memory.used += memory.size_of_keys([key]) - before
+            memory.used += memory.size_of_keys([key]) - size_before
         return remaining or None
 
     def _expire_due_fields(self, database: Database, limit: int, shards: bytes | None) -> bool:
         """Removes at most `limit` expired hash fields. Returns whether more may be due."""
-        while limit > 0 and (due := database.field_deadlines.pop_expired(self.now_ms, 1, shards)):
-            value = database.bucket_of(due[0]).get(due[0])
-            removed = 1
+        while limit > 0:
+            due = database.field_deadlines.pop_expired(self.now_ms, 1, shards)
+            if not due:
+                break
+            (key,) = due
+            value = database.bucket_of(key).get(key)
+            removed = 1  # A stale index entry also counts toward the limit.
             if type(value) is ExpiringHash:
                 fields = value.expired_fields(self.now_ms, limit)
                 removed = len(fields)
-                self.expire_fields(database, due[0], value, fields)
+                self.expire_fields(database, key, value, fields)
             limit -= removed
         return limit <= 0
 
@@ -480,10 +496,10 @@ class Keyspace:
     def _remove_and_notify(self, database: Database, key: bytes, kind: str, event: str) -> None:
         if self.frozen is not None:
             self.frozen.save_before_write([key])
-        before = self.memory.size_of_keys([key]) if self.memory is not None else 0
+        size_before = self.memory.size_of_keys([key]) if self.memory is not None else 0
         database.remove(key)
         if self.memory is not None and not self.memory.is_measuring:
-            self.memory.used += self.memory.size_of_keys([key]) - before
+            self.memory.used += self.memory.size_of_keys([key]) - size_before
         if self.effects is not None:
             # PEXPIREAT 0 differs from a client's DEL, so a partitioned node does not merge it.
             self.effects.append((database.number, (b"PEXPIREAT", key, b"0")))
@@ -499,7 +515,7 @@ class Keyspace:
         """Deletes up to `limit` expired keys per database. Returns whether more may be due."""
         if self.frozen is not None or self.now_ms < self.expiry_held_until_ms:
             return False
-        is_more = False
+        has_more = False
         served = self.served_shards
         serves_other_databases = served is None or served[SHARDS]
         for database in self.databases:
@@ -510,7 +526,7 @@ class Keyspace:
                 due = database.deadlines.pop_expired(self.now_ms, limit, shards)
                 for key in due:
                     self.expire(database, key)
-                is_more |= len(due) == limit
+                has_more |= len(due) == limit
             if database.field_deadlines:
-                is_more |= self._expire_due_fields(database, limit, shards)
-        return is_more
+                has_more |= self._expire_due_fields(database, limit, shards)
+        return has_more

@@ -43,7 +43,7 @@ class _Bucket:
 class ExpiryIndex:
     """Maps keys to expiration times. Operations take amortized O(1) time, and finding the earliest O(log buckets)."""
 
-    __slots__ = ("_count", "_on_first_key", "_order", "_skipped_slots", "buckets")
+    __slots__ = ("_count", "_heap", "_on_first_key", "_skipped_slots", "buckets")
 
     def __init__(self, on_first_key: Callable[[], None] = lambda: None) -> None:
         """Creates an empty index, which calls `on_first_key` whenever it stops being empty."""
@@ -51,7 +51,7 @@ class ExpiryIndex:
         self.buckets: list[_Bucket] = []
         """The bucket of each hash slot; empty until the first key. Callers may keep the list but not modify it."""
         self._count = 0
-        self._order: list[int] = []
+        self._heap: list[int] = []
         """A heap of each bucket's earliest expiry time, with one of its slots in the low bits. May be stale."""
         self._skipped_slots: list[int] = []
         """Slots of buckets with expired keys that other nodes must delete."""
@@ -102,7 +102,8 @@ class ExpiryIndex:
         if position is not None:
             self._count -= 1
             bucket.times[position] = NEVER_MS
-            if len(bucket.times) - len(bucket.positions) > max(len(bucket.positions), _HOLES_MAX):
+            holes = len(bucket.times) - len(bucket.positions)
+            if holes > max(len(bucket.positions), _HOLES_MAX):
                 self._replace_bucket(buckets.slots_sharing_bucket(self.buckets, slot), bucket.items())
 
     def earliest_key(self) -> bytes | None:
@@ -119,51 +120,53 @@ class ExpiryIndex:
             bucket = self._earliest_bucket()
             if bucket is None or bucket.first_ms > now_ms:
                 break
-            slot = self._order[0] & LAST_SLOT
+            slot = self._heap[0] & LAST_SLOT
             if shards is not None and not shards[slot >> SHARD_BITS]:
-                heappop(self._order)
+                heappop(self._heap)
                 self._skipped_slots.append(slot)
                 continue
             times = bucket.times
-            passed = [key for key, position in bucket.positions.items() if times[position] <= now_ms][
-                : limit - len(due)
-            ]
-            for key in passed:
+            expired = [key for key, position in bucket.positions.items() if times[position] <= now_ms]
+            expired = expired[: limit - len(due)]
+            for key in expired:
                 self.remove(key)
-            due += passed
+            due += expired
         return due
 
     def requeue_skipped_buckets(self) -> None:
         """Requeues the buckets that `pop_expired` skipped, after this node has taken over more shards."""
-        passed, self._skipped_slots = self._skipped_slots, []
-        for slot in passed:
+        skipped_slots = self._skipped_slots
+        self._skipped_slots = []
+        for slot in skipped_slots:
             self._push_heap(slot, self.buckets[slot].first_ms)
 
     # ---- Internals
 
     def _earliest_bucket(self) -> _Bucket | None:
-        while self._order:
-            slot = self._order[0] & LAST_SLOT
-            time_ms = self._order[0] >> _SLOT_BITS
+        """Returns the bucket with the earliest expiration time, or None. Drops stale heap entries on the way."""
+        while self._heap:
+            slot = self._heap[0] & LAST_SLOT
+            time_ms = self._heap[0] >> _SLOT_BITS
             bucket = self.buckets[slot]
             if bucket.first_ms == time_ms and time_ms in bucket.times:
                 return bucket
-            heappop(self._order)
+            heappop(self._heap)
             if bucket.first_ms == time_ms:
+                # No key expires at the bucket's lower bound anymore, so compute the exact one.
                 bucket.first_ms = min(bucket.times)
                 if bucket.positions:
                     self._push_heap(slot, bucket.first_ms)
         return None
 
     def _push_heap(self, slot: int, time_ms: int) -> None:
-        heappush(self._order, time_ms << _SLOT_BITS | slot)
-        if len(self._order) > _HEAP_SIZE_MAX:
-            self._order = [
+        heappush(self._heap, time_ms << _SLOT_BITS | slot)
+        if len(self._heap) > _HEAP_SIZE_MAX:
+            self._heap = [
                 bucket.first_ms << _SLOT_BITS | slot
                 for slot, bucket in buckets.distinct_buckets(self.buckets)
                 if bucket.positions
             ]
-            heapify(self._order)
+            heapify(self._heap)
 
     def _replace_bucket(self, slots: range, items: Iterable[tuple[bytes, int]]) -> None:
         bucket = _Bucket(items)
@@ -173,11 +176,15 @@ class ExpiryIndex:
 
     def _split_bucket(self, slot: int) -> _Bucket:
         """Splits a slot's bucket until it has free capacity or covers a single slot."""
-        while len((bucket := self.buckets[slot]).positions) >= buckets.KEYS_MAX:
+        bucket = self.buckets[slot]
+        while len(bucket.positions) >= buckets.KEYS_MAX:
             halves = buckets.split_slot_range(self.buckets, slot)
             if halves is None:
                 break
-            upper = set(buckets.keys_at_or_above_slot(bucket.positions, halves[1].start))
-            for slots, is_upper in zip(halves, (False, True), strict=True):
-                self._replace_bucket(slots, [item for item in bucket.items() if (item[0] in upper) is is_upper])
+            lower_slots, upper_slots = halves
+            upper_keys = set(buckets.keys_at_or_above_slot(bucket.positions, upper_slots.start))
+            items = bucket.items()
+            self._replace_bucket(lower_slots, [(key, time_ms) for key, time_ms in items if key not in upper_keys])
+            self._replace_bucket(upper_slots, [(key, time_ms) for key, time_ms in items if key in upper_keys])
+            bucket = self.buckets[slot]
         return bucket

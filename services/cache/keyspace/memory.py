@@ -52,7 +52,8 @@ class MemoryLimiter:
 
             def record_lru_access(key: bytes) -> None:
                 age_ms = keyspace.now_ms - start_ms  # Negative on a replica, which applies writes at time 0.
-                cells[hash(key) % LRU_CELLS] = (age_ms // _LRU_TICK_MS) & 0xFFFFFFFF if age_ms > 0 else 0
+                tick = (age_ms // _LRU_TICK_MS) & 0xFFFFFFFF if age_ms > 0 else 0
+                cells[hash(key) % LRU_CELLS] = tick
 
             self.on_access = record_lru_access
             self._score = lambda key: cells[hash(key) % LRU_CELLS]
@@ -196,7 +197,9 @@ class MemoryLimiter:
         sample: list[bytes] = []
         is_all_served = self._keyspace.served_shards is None
         for bucket in self._buckets_from_random_slot(database):
-            start = self._random.integer(0, len(bucket) - _WINDOW_KEYS + 1) if len(bucket) > _WINDOW_KEYS else 0
+            start = 0
+            if len(bucket) > _WINDOW_KEYS:
+                start = self._random.integer(0, len(bucket) - _WINDOW_KEYS + 1)
             keys = list(islice(bucket, start, start + _WINDOW_KEYS))
             if not is_all_served:
                 keys = [key for key in keys if self._keyspace.is_key_writable(database, key)]
@@ -218,6 +221,7 @@ class MemoryLimiter:
             if keys and id(bucket) not in seen:
                 seen.add(id(bucket))
                 yield keys
+            # If the bucket reaches the end of its initial range of slots, skip the rest of that range.
             last_shared = slot | (SHARED_SLOTS_MAX - 1)
             slot = last_shared + 1 if directory[last_shared % SLOTS] is bucket else slot + 1
 

@@ -52,7 +52,7 @@ class CommandReader:
         "_hiredis",
         "_missing_bytes",
         "_partial_argv",
-        "_size",
+        "_partial_argv_bytes",
         "_unparsed",
         "fault",
         "is_unauthenticated",
@@ -69,18 +69,21 @@ class CommandReader:
         self._unparsed = b""
         """The buffered bytes of an incomplete line or short string, kept until more input arrives."""
         self._partial_argv: list[bytes] = []
-        self._size = 0
+        self._partial_argv_bytes = 0
+        """The total size of the arguments in `_partial_argv`."""
         self._declared_count = 0
+        """The number of arguments that the current command's array header declared, or 0 between commands."""
         self._chunks: list[bytes] = []
         self._missing_bytes = 0
         """Bytes still to be received of the large bulk string that is being read, including its CRLF."""
 
     @property
     def buffered_bytes(self) -> int:
-        return len(self._unparsed) + sum(map(len, self._chunks)) + self._size
+        return len(self._unparsed) + sum(map(len, self._chunks)) + self._partial_argv_bytes
 
     def feed(self, data: bytes) -> list[list[bytes]]:
-        if not self._unparsed and not self._declared_count and not self.is_unauthenticated and data[-1:] == b"\n":
+        is_between_commands = not self._unparsed and not self._declared_count
+        if is_between_commands and not self.is_unauthenticated and data[-1:] == b"\n":
             commands = self._parse_with_hiredis(data)
             if commands is not None:
                 return commands
@@ -95,20 +98,21 @@ class CommandReader:
         """Parses input that consists only of complete commands. Returns None if it may contain anything else."""
         if _find_huge_array_header(data) is not None or (_MINUS in data and data.find(b"$-") >= 0):
             return None
-        whole = self._hiredis
-        gets = whole.gets
+        parser = self._hiredis
+        gets = parser.gets
         try:
-            whole.feed(data)
+            parser.feed(data)
             first = gets()
             second = gets()
             commands = [first] if second is None else [first, second, *iter(gets, None)]
             count = len(commands)
-            argv = len(first) if second is None else sum(map(len, commands))
+            word_count = len(first) if second is None else sum(map(len, commands))
             # An incomplete command adds markers but yields no result. Few values contain these markers.
-            is_whole = (data.count(b"*") == count and data.count(b"$") == argv) or (
-                data.startswith(b"*") and data.count(b"\r\n*") == count - 1 and data.count(b"\r\n$") == argv
-            )
-            if is_whole and all(commands) and not whole.has_data():
+            is_whole = data.count(b"*") == count and data.count(b"$") == word_count
+            if not is_whole and data.startswith(b"*"):
+                # A value may contain a marker, so count only those at the start of a line.
+                is_whole = data.count(b"\r\n*") == count - 1 and data.count(b"\r\n$") == word_count
+            if is_whole and all(commands) and not parser.has_data():
                 return commands
         except (hiredis.ProtocolError, TypeError):
             pass  # Invalid RESP, or not an array.
@@ -123,7 +127,7 @@ class CommandReader:
             if self._missing_bytes:
                 return
             self._partial_argv.append(self._join_chunks())
-            self._size += len(self._partial_argv[-1])
+            self._partial_argv_bytes += len(self._partial_argv[-1])
             data = data[consumed:]
         data = self._unparsed + data
         self._unparsed = b""
@@ -132,15 +136,14 @@ class CommandReader:
             if self._declared_count and len(self._partial_argv) == self._declared_count:
                 commands.append(self._partial_argv)
                 self._partial_argv = []
-                self._size = 0
+                self._partial_argv_bytes = 0
                 self._declared_count = 0
             if position == len(data):
                 return
-            consumed = (
-                self._parse_bulk_string(data, position)
-                if self._declared_count
-                else self._parse_first_line(data, position, commands)
-            )
+            if self._declared_count:
+                consumed = self._parse_bulk_string(data, position)
+            else:
+                consumed = self._parse_first_line(data, position, commands)
             if not consumed:
                 self._unparsed = data[position:]
                 return
@@ -187,12 +190,12 @@ class CommandReader:
             raise MalformedRequest("invalid bulk length")
         if self.is_unauthenticated and size > UNAUTHENTICATED_STRING_BYTES_MAX:
             raise MalformedRequest("unauthenticated bulk length")
-        if self._size + size > COMMAND_BYTES_MAX:
+        if self._partial_argv_bytes + size > COMMAND_BYTES_MAX:
             raise MalformedRequest(TOO_LONG)
         begin = end + 2
         if len(data) - begin >= size + 2:
             self._partial_argv.append(data[begin : begin + size])
-            self._size += size
+            self._partial_argv_bytes += size
             return begin + size + 2 - position
         if size <= SMALL_BYTES:
             return 0

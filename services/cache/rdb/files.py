@@ -31,6 +31,10 @@ _SELECT_DB = 254
 _EOF = 255
 _SKIPPED_LENGTHS = {_SLOT_INFO: 3, _IDLE: 1, _RESIZE_DB: 2}
 """Opcodes that are only hints, with the number of integers that follow each."""
+_MODULE_INTEGER_OPCODES = frozenset({1, 2})
+_MODULE_FLOAT_BYTES = {3: 4, 4: 8}
+"""The sizes of a float and a double in module data, by opcode."""
+_MODULE_STRING_OPCODE = 5
 
 END_OF_FILE = bytes([_EOF])
 
@@ -93,7 +97,8 @@ class RdbFile:
                 try:
                     value = read_value(reader, opcode, self.version)
                 except MalformedRdb as error:
-                    raise type(error)(f"key {repr(key[:100])[1:]} in database {database}: {error}") from error
+                    quoted_key = repr(key[:100])[1:]  # Without the `b` prefix.
+                    raise type(error)(f"key {quoted_key} in database {database}: {error}") from error
                 yield KeyRecord(database, key, deadline_ms, value)
                 deadline_ms = None
             elif opcode == _DEADLINE_MS:
@@ -132,12 +137,12 @@ class RdbFile:
         """Skips a module's global state. The modules bundled with Redis 8 write some even when they are unused."""
         reader = self._reader
         _module_id = reader.read_length()
-        while kind := reader.read_length():
-            if kind in {1, 2}:  # An integer.
+        while opcode := reader.read_length():
+            if opcode in _MODULE_INTEGER_OPCODES:
                 reader.read_length()
-            elif kind in {3, 4}:  # A float or a double.
-                reader.read_bytes(4 if kind == 3 else 8)
-            elif kind == 5:
+            elif opcode in _MODULE_FLOAT_BYTES:
+                reader.read_bytes(_MODULE_FLOAT_BYTES[opcode])
+            elif opcode == _MODULE_STRING_OPCODE:
                 reader.read_string()
             else:
                 raise MalformedRdb("invalid module data")

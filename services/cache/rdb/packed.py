@@ -11,6 +11,8 @@ _ZIPLIST_INTEGER_BYTES = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
 _END = 0xFF
 _LISTPACK_HEADER_BYTES = 6
 _LISTPACK_COUNT_UNKNOWN = 0xFFFF
+_ZIPLIST_HEADER_BYTES = 10
+_INTSET_HEADER_BYTES = 8
 _CACHED_ENCODINGS = 2048
 
 
@@ -19,21 +21,23 @@ def decode_listpack(data: bytes) -> Iterator[bytes]:
     position = _LISTPACK_HEADER_BYTES
     while (code := data[position]) != _END:
         begin = position
-        if code < 0x80:
+        if code < 0x80:  # A 7-bit unsigned integer.
             element = b"%d" % code
             position = position + 1
-        elif code < 0xC0:
+        elif code < 0xC0:  # A string with a 6-bit length.
             element, position = _read_bytes(data, position + 1, code & 0x3F)
-        elif code < 0xE0:
+        elif code < 0xE0:  # A 13-bit signed integer.
             number = (code & 0x1F) << 8 | data[position + 1]
-            element = b"%d" % (number - (number >> 12 << 13))
+            if number >= 1 << 12:
+                number -= 1 << 13
+            element = b"%d" % number
             position = position + 2
-        elif code < 0xF0:
-            element, position = _read_bytes(data, position + 2, (code & 0x0F) << 8 | data[position + 1])
-        elif code == 0xF0:
-            element, position = _read_bytes(
-                data, position + 5, int.from_bytes(data[position + 1 : position + 5], "little")
-            )
+        elif code < 0xF0:  # A string with a 12-bit length.
+            size = (code & 0x0F) << 8 | data[position + 1]
+            element, position = _read_bytes(data, position + 2, size)
+        elif code == 0xF0:  # A string with a 32-bit length.
+            size = int.from_bytes(data[position + 1 : position + 5], "little")
+            element, position = _read_bytes(data, position + 5, size)
         else:
             element, position = _read_integer(data, position + 1, _LISTPACK_INTEGER_BYTES.get(code, 0))
         yield element
@@ -64,7 +68,9 @@ def encode_listpack_strings(texts: Sequence[bytes]) -> tuple[Iterator[bytes], It
 def _string_header(size: int) -> bytes:
     if size < 64:
         return bytes([0x80 | size])
-    return (0xE000 | size).to_bytes(2) if size < 4096 else b"\xf0" + size.to_bytes(4, "little")
+    if size < 4096:
+        return (0xE000 | size).to_bytes(2)
+    return b"\xf0" + size.to_bytes(4, "little")
 
 
 @lru_cache(_CACHED_ENCODINGS)
@@ -74,7 +80,7 @@ def _encode_string_backlen(size: int) -> bytes:
 
 @lru_cache(_CACHED_ENCODINGS)
 def encode_listpack_integer(number: int) -> bytes:
-    """Encodes an integer as a listpack element. It wraps around at 64 bits."""
+    """Encodes an integer as a listpack element, whose last byte is its back length. It wraps around at 64 bits."""
     if 0 <= number < 128:
         return bytes([number, 1])
     if -4096 <= number < 4096:
@@ -86,23 +92,28 @@ def encode_listpack_integer(number: int) -> bytes:
 
 def _encode_backlen(size: int) -> bytes:
     """Returns the trailer of a listpack element: its size in groups of 7 bits, for iterating backwards."""
-    last = (size.bit_length() - 1) // 7
-    return bytes((size >> 7 * (last - index) & 0x7F) | (0x80 if index else 0) for index in range(last + 1))
+    groups = bytearray()
+    for index in reversed(range((size.bit_length() + 6) // 7)):
+        group = (size >> (7 * index)) & 0x7F
+        groups.append(group | 0x80 if groups else group)  # The top bit means that another group precedes this one.
+    return bytes(groups)
 
 
 def decode_ziplist(data: bytes) -> Iterator[bytes]:
     """Yields the elements of a ziplist."""
-    position = 10
+    position = _ZIPLIST_HEADER_BYTES
     while data[position] != _END:
-        position += 5 if data[position] == 0xFE else 1
+        position += 5 if data[position] == 0xFE else 1  # Skips the length of the previous entry.
         code = data[position]
-        if code < 0x40:
+        if code < 0x40:  # A string with a 6-bit length.
             element, position = _read_bytes(data, position + 1, code)
-        elif code < 0x80:
-            element, position = _read_bytes(data, position + 2, (code & 0x3F) << 8 | data[position + 1])
-        elif code == 0x80:
-            element, position = _read_bytes(data, position + 5, int.from_bytes(data[position + 1 : position + 5]))
-        elif 0xF1 <= code <= 0xFD:
+        elif code < 0x80:  # A string with a 14-bit length.
+            size = (code & 0x3F) << 8 | data[position + 1]
+            element, position = _read_bytes(data, position + 2, size)
+        elif code == 0x80:  # A string with a 32-bit length.
+            size = int.from_bytes(data[position + 1 : position + 5])
+            element, position = _read_bytes(data, position + 5, size)
+        elif 0xF1 <= code <= 0xFD:  # An integer from 0 to 12.
             element = b"%d" % (code - 0xF1)
             position = position + 1
         else:
@@ -112,11 +123,13 @@ def decode_ziplist(data: bytes) -> Iterator[bytes]:
 
 def decode_intset(data: bytes) -> Iterator[bytes]:
     """Yields the members of an intset."""
-    width, count = (int.from_bytes(data[begin : begin + 4], "little") for begin in (0, 4))
-    if width not in {2, 4, 8} or len(data) != 8 + width * count:
+    width = int.from_bytes(data[0:4], "little")
+    count = int.from_bytes(data[4:8], "little")
+    if width not in {2, 4, 8} or len(data) != _INTSET_HEADER_BYTES + width * count:
         raise ValueError("invalid intset")
-    for position in range(8, len(data), width):
-        yield _read_integer(data, position, width)[0]
+    for position in range(_INTSET_HEADER_BYTES, len(data), width):
+        member, _ = _read_integer(data, position, width)
+        yield member
 
 
 def _read_bytes(data: bytes, begin: int, size: int) -> tuple[bytes, int]:

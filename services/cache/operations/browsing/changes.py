@@ -27,6 +27,8 @@ ATTEMPTS_MAX = 5
 
 _Ttl = Annotated[int, Meta(ge=1, le=10**12)] | None
 
+_DELETE_COMMANDS = {"hash": "HDEL", "set": "SREM", "zset": "ZREM", "stream": "XDEL"}
+
 
 class Content(Struct):
     """The content of a string or an element. Each type uses some of the fields."""
@@ -117,62 +119,71 @@ def _add_command(key: bytes, kind: str, content: Content) -> Command:
 
 
 async def _require_absent(source: Collection, name: bytes) -> None:
-    if source.type in ("hash", "set", "zset") and await source.find(name) is not None:
-        raise HttpError(409, f"the {'field' if source.type == 'hash' else 'member'} already exists")
+    if source.type not in ("hash", "set", "zset"):
+        return
+    if await source.find(name) is not None:
+        noun = "field" if source.type == "hash" else "member"
+        raise HttpError(409, f"the {noun} already exists")
 
 
-async def create_key(context: CallContext, asked: CreateKey) -> str:
+async def create_key(context: CallContext, request: CreateKey) -> str:
     """Creates a key, and returns its ID."""
 
     async def plan() -> list[Command]:
-        commands = [_add_command(asked.name, asked.type, asked.content)]
-        if asked.ttl_s:
-            commands.append(("EXPIRE", asked.name, asked.ttl_s))
+        commands = [_add_command(request.name, request.type, request.content)]
+        if request.ttl_s:
+            commands.append(("EXPIRE", request.name, request.ttl_s))
         return commands
 
-    async with open_database(context, asked) as connection:
-        await _transact(connection, asked.name, "none", plan)
-    return id_of(asked.name)
+    async with open_database(context, request) as connection:
+        await _transact(connection, request.name, "none", plan)
+    return id_of(request.name)
 
 
-async def set_string(context: CallContext, asked: SetString) -> None:
+async def set_string(context: CallContext, request: SetString) -> None:
     """Replaces a string and keeps its TTL."""
 
     async def plan() -> list[Command]:
-        # This is one byte more than the viewer gets, so the version of a cut value never matches.
-        if digest_of(await connection.run("GETRANGE", key, 0, VALUE_BYTES_MAX)) != asked.version:
+        # This reads one byte more than the viewer receives, so the version of a truncated value never matches.
+        current = await connection.run("GETRANGE", key, 0, VALUE_BYTES_MAX)
+        if digest_of(current) != request.version:
             raise HttpError(409, "the value has changed; reload it and try again")
-        return [("SET", key, asked.value, "KEEPTTL")]
+        return [("SET", key, request.value, "KEEPTTL")]
 
-    async with open_database(context, asked) as connection:
-        key = await resolve(Keys(connection), asked.key)
+    async with open_database(context, request) as connection:
+        key = await resolve(Keys(connection), request.key)
         await _transact(connection, key, "string", plan)
 
 
-async def set_ttl(context: CallContext, asked: SetTtl) -> None:
+async def set_ttl(context: CallContext, request: SetTtl) -> None:
     """Sets or removes a key's TTL."""
-    async with open_database(context, asked) as connection:
-        key = await resolve(Keys(connection), asked.key)
-        change: Command = ("EXPIRE", key, asked.ttl_s) if asked.ttl_s else ("PERSIST", key)
-        if not await connection.run(*change) and not await connection.run("EXISTS", key):
+    async with open_database(context, request) as connection:
+        key = await resolve(Keys(connection), request.key)
+        change: Command = ("EXPIRE", key, request.ttl_s) if request.ttl_s else ("PERSIST", key)
+        if await connection.run(*change):
+            return
+        # PERSIST also returns 0 for a key without a TTL.
+        if not await connection.run("EXISTS", key):
             raise HttpError(404, "the key does not exist")
 
 
-async def delete_key(context: CallContext, asked: OfKey) -> None:
+async def delete_key(context: CallContext, request: OfKey) -> None:
     """Deletes a key of any type."""
-    async with open_database(context, asked) as connection:
-        await connection.run("UNLINK", await resolve(Keys(connection), asked.key))
+    async with open_database(context, request) as connection:
+        key = await resolve(Keys(connection), request.key)
+        await connection.run("UNLINK", key)
 
 
-async def add_element(context: CallContext, asked: AddElement) -> None:
+async def add_element(context: CallContext, request: AddElement) -> None:
     """Adds an element, unless a field or member has its name."""
 
     async def plan() -> list[Command]:
-        await _require_absent(source, asked.content.name)
-        return [_add_command(source.key, source.type, asked.content)]
+        await _require_absent(source, request.content.name)
+        return [_add_command(source.key, source.type, request.content)]
 
-    async with open_database(context, asked) as connection:
-        source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
+    async with open_database(context, request) as connection:
+        key = await resolve(Keys(connection), request.key)
+        source = Collection(connection, key, request.type)
         await _transact(connection, source.key, source.type, plan)
 
 
@@ -180,7 +191,7 @@ def _delete_commands(source: Collection, name: bytes) -> list[Command]:
     if source.type == "list":  # No command deletes by index.
         marker = uuid4().hex
         return [("LSET", source.key, name, marker), ("LREM", source.key, 1, marker)]
-    return [({"hash": "HDEL", "set": "SREM", "zset": "ZREM", "stream": "XDEL"}[source.type], source.key, name)]
+    return [(_DELETE_COMMANDS[source.type], source.key, name)]
 
 
 async def _replace_commands(source: Collection, name: bytes, content: Content) -> list[Command]:
@@ -206,13 +217,13 @@ def _require_valid_score(content: Content) -> None:
         raise HttpError(400, "the score is not a number") from None
 
 
-async def change_element(context: CallContext, asked: ChangeElement) -> str:
+async def change_element(context: CallContext, request: ChangeElement) -> str:
     """Replaces or deletes an element. Returns its ID, or an empty string after a deletion."""
-    content = asked.content
+    content = request.content
 
     async def plan() -> list[Command]:
         element = await source.find(name)
-        if element is None or version_of(element) != asked.version:
+        if element is None or version_of(element) != request.version:
             raise HttpError(409, "the element has changed; reload it and try again")
         if content is None:
             return _delete_commands(source, name)
@@ -220,9 +231,10 @@ async def change_element(context: CallContext, asked: ChangeElement) -> str:
 
     if content is not None:
         _require_valid_score(content)
-    async with open_database(context, asked) as connection:
-        source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
-        name = await resolve(source, asked.element)
+    async with open_database(context, request) as connection:
+        key = await resolve(Keys(connection), request.key)
+        source = Collection(connection, key, request.type)
+        name = await resolve(source, request.element)
         await _transact(connection, source.key, source.type, plan)
     if content is None:
         return ""

@@ -16,11 +16,13 @@ from services.cache.operations.browsing.search import digest_of, id_of, resolve,
 from services.cache.operations.browsing.sources import LENGTH_COMMANDS, START, Collection, Element, Keys
 
 PATTERN_BYTES_MAX = 4096
+"""The maximum length of a pattern that is looked up as a key name."""
 GLOB_BYTES_MAX = 256
-"""The length of a pattern that is looked up as a name, and of one that is also matched with other names."""
+"""The maximum length of a pattern that is also matched against other keys."""
 ROW_VALUES_MAX = 8
+"""The maximum number of a stream entry's fields and values in a row."""
 ELEMENT_VALUES_MAX = 1000
-"""The most fields and values of a stream entry in a row, and in the detail view."""
+"""The maximum number of a stream entry's fields and values in the detail view."""
 _GLOB = re.compile(rb"[*?[\\]")
 
 CollectionType = Literal["list", "hash", "set", "zset", "stream"]
@@ -91,10 +93,12 @@ class ElementRow(Struct):
     ttl_ms: str = ""
 
 
-def open_database(context: CallContext, asked: InDatabase) -> AbstractAsyncContextManager[Connection]:
+def open_database(context: CallContext, request: InDatabase) -> AbstractAsyncContextManager[Connection]:
     """Connects with the caller's credentials. An anonymous visitor does not get the cache's password."""
-    secret = context.token or (configured_password(context.api) if context.may_read_protected_data else "")
-    return connect(context.api, secret, asked.database)
+    secret = context.token or ""
+    if not secret and context.may_read_protected_data:
+        secret = configured_password(context.api)
+    return connect(context.api, secret, request.database)
 
 
 def version_of(element: Element) -> str:
@@ -109,12 +113,14 @@ def _format_ttl(ttl_ms: int) -> str:
 async def describe_keys(connection: Connection, names: Sequence[bytes]) -> list[KeyRow]:
     """Returns the rows of those keys that exist."""
     types = await connection.run_all([("TYPE", name) for name in names])
-    found = [(name, kind.decode()) for name, kind in zip(names, types, strict=True) if kind != b"none"]
-    commands = [(command, name) for name, kind in found for command in (LENGTH_COMMANDS[kind], "PTTL")]
+    existing = [(name, kind.decode()) for name, kind in zip(names, types, strict=True) if kind != b"none"]
+    commands = [(command, name) for name, kind in existing for command in (LENGTH_COMMANDS[kind], "PTTL")]
     replies = await connection.run_all(commands)
+    lengths = replies[::2]
+    ttls_ms = replies[1::2]
     return [
         KeyRow(id_of(name), Value.of(name, PREVIEW_BYTES), kind, length, _format_ttl(ttl_ms))
-        for (name, kind), length, ttl_ms in zip(found, replies[::2], replies[1::2], strict=True)
+        for (name, kind), length, ttl_ms in zip(existing, lengths, ttls_ms, strict=True)
     ]
 
 
@@ -125,29 +131,28 @@ async def list_databases(context: CallContext, _: InDatabase) -> list[tuple[int,
     return [(int(number), int(keys)) for number, keys in re.findall(rb"db(\d+):keys=(\d+)", text)]
 
 
-async def list_keys(context: CallContext, asked: ListKeys) -> ListPage[KeyRow]:
+async def list_keys(context: CallContext, request: ListKeys) -> ListPage[KeyRow]:
     """Searches a database. The key whose name equals the pattern is first, and needs no grant for other keys."""
-    is_glob = not asked.pattern or _GLOB.search(asked.pattern) is not None
-    async with open_database(context, asked) as connection:
+    is_glob = not request.pattern or _GLOB.search(request.pattern) is not None
+    async with open_database(context, request) as connection:
         exact: list[KeyRow] = []
         try:
-            if asked.pattern and not asked.cursor:
-                exact = [
-                    row for row in await describe_keys(connection, [asked.pattern]) if asked.type in ("", row.type)
-                ]
+            if request.pattern and not request.cursor:
+                rows = await describe_keys(connection, [request.pattern])
+                exact = [row for row in rows if request.type in ("", row.type)]
         except HttpError as error:
             if error.status != 403 or not is_glob:
                 raise
         if not is_glob:
             return ListPage(exact, note="" if exact else "No matches. Use * to match a part of a key.")
-        if len(asked.pattern) > GLOB_BYTES_MAX:
+        if len(request.pattern) > GLOB_BYTES_MAX:
             return ListPage(
                 exact, note=f"A pattern of more than {GLOB_BYTES_MAX} bytes finds only the key of that name."
             )
-        if len(exact) == asked.limit:
+        if len(exact) == request.limit:
             return ListPage(exact, START)
         try:
-            found = await _search_keys(connection, asked, asked.limit - len(exact))
+            page = await _search_keys(connection, request, request.limit - len(exact))
         except HttpError as error:
             if error.status != 403:
                 raise
@@ -157,23 +162,24 @@ async def list_keys(context: CallContext, asked: ListKeys) -> ListPage[KeyRow]:
             if exact:
                 return ListPage(exact, note=hint)
             raise HttpError(403, f"{error.message}. {hint}") from error
-        return replace(found, rows=[*exact, *found.rows])
+        return replace(page, rows=[*exact, *page.rows])
 
 
-async def _search_keys(connection: Connection, asked: ListKeys, limit: int) -> ListPage[KeyRow]:
+async def _search_keys(connection: Connection, request: ListKeys, limit: int) -> ListPage[KeyRow]:
     """Returns the matches of a glob pattern, except for the key whose name equals it."""
-    source = Keys(connection, asked.pattern or b"*", asked.type)
-    found = await search(source, asked.cursor, limit, lambda key: not asked.pattern or key.name != asked.pattern)
-    rows = await describe_keys(connection, [key.name for key in found.rows])
+    source = Keys(connection, request.pattern or b"*", request.type)
+    page = await search(source, request.cursor, limit, lambda key: not request.pattern or key.name != request.pattern)
+    rows = await describe_keys(connection, [key.name for key in page.rows])
     note = "Very long names were compared with only a part of the pattern." if source.is_approximate else ""
-    return ListPage(rows, found.next, found.scanned, note)
+    return ListPage(rows, page.next, page.scanned, note)
 
 
-async def get_key(context: CallContext, asked: OfKey) -> KeyRow:
+async def get_key(context: CallContext, request: OfKey) -> KeyRow:
     """Describes a key, and returns its value if it is a string."""
-    async with open_database(context, asked) as connection:
-        key = await resolve(Keys(connection), asked.key)
-        if not (rows := await describe_keys(connection, [key])):
+    async with open_database(context, request) as connection:
+        key = await resolve(Keys(connection), request.key)
+        rows = await describe_keys(connection, [key])
+        if not rows:
             raise HttpError(404, "the key does not exist")
         row = rows[0]
         if row.type == "string":
@@ -198,25 +204,31 @@ def _element_row(element: Element, values_max: int, bytes_max: int, *, has_versi
     return ElementRow(id_of(element.name), Value.of(element.name, bytes_max), values, len(element.values), version)
 
 
-async def list_elements(context: CallContext, asked: ListElements) -> ListPage[ElementRow]:
+async def list_elements(context: CallContext, request: ListElements) -> ListPage[ElementRow]:
     """Searches the names and values of a collection."""
-    async with open_database(context, asked) as connection:
-        source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
-        found = await search(source, asked.cursor, asked.limit, partial(contains, asked.contains, asked.type))
+    async with open_database(context, request) as connection:
+        key = await resolve(Keys(connection), request.key)
+        source = Collection(connection, key, request.type)
+        page = await search(source, request.cursor, request.limit, partial(contains, request.contains, request.type))
     rows = [
-        _element_row(element, ROW_VALUES_MAX, PREVIEW_BYTES, has_version=asked.type == "list") for element in found.rows
+        _element_row(element, ROW_VALUES_MAX, PREVIEW_BYTES, has_version=request.type == "list")
+        for element in page.rows
     ]
-    return ListPage(rows, found.next, found.scanned)
+    return ListPage(rows, page.next, page.scanned)
 
 
-async def get_element(context: CallContext, asked: GetElement) -> ElementRow:
+async def get_element(context: CallContext, request: GetElement) -> ElementRow:
     """Returns one element. The fields of a stream entry share twice the limit of a value."""
-    async with open_database(context, asked) as connection:
-        source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
-        if (element := await source.find(await resolve(source, asked.element))) is None:
+    async with open_database(context, request) as connection:
+        key = await resolve(Keys(connection), request.key)
+        source = Collection(connection, key, request.type)
+        name = await resolve(source, request.element)
+        element = await source.find(name)
+        if element is None:
             raise HttpError(404, "the element does not exist")
         shares = max(1, min(len(element.values), ELEMENT_VALUES_MAX) // 2)
         row = _element_row(element, ELEMENT_VALUES_MAX, VALUE_BYTES_MAX // shares, has_version=True)
-        if asked.type == "hash":
-            row.ttl_ms = _format_ttl((await connection.run("HPTTL", source.key, "FIELDS", 1, element.name))[0])
+        if request.type == "hash":
+            (ttl_ms,) = await connection.run("HPTTL", source.key, "FIELDS", 1, element.name)
+            row.ttl_ms = _format_ttl(ttl_ms)
         return row

@@ -53,25 +53,28 @@ async def search(
     scanned = 0
     end_s = time.monotonic() + within_s
     while True:
-        following, found = await source.read(cursor, count)
-        found = list(filter(matches, found))
+        next_cursor, batch = await source.read(cursor, count)
+        batch = list(filter(matches, batch))
         room = limit - len(rows)
-        if len(found) > room and count > 1:
-            count = max(1, count * room // len(found))
+        if len(batch) > room and count > 1:
+            count = max(1, count * room // len(batch))
             continue
-        if partial_batch.startswith(f"{following}/"):
-            found = [element for element in found if _sort_key(element) > partial_batch.partition("/")[2]]
-        if len(found) > room:
-            rows += sorted(found, key=_sort_key)[:room]
-            position = f"{cursor}/{following}/{_sort_key(rows[-1])}"
+        if partial_batch.startswith(f"{next_cursor}/"):
+            _, _, last_sort_key = partial_batch.partition("/")
+            batch = [element for element in batch if _sort_key(element) > last_sort_key]
+        if len(batch) > room:
+            rows += sorted(batch, key=_sort_key)[:room]
+            position = f"{cursor}/{next_cursor}/{_sort_key(rows[-1])}"
             break
-        rows += found
-        held_bytes += source.connection.reply_bytes if found else 0
-        cursor = following
+        rows += batch
+        if batch:
+            held_bytes += source.connection.reply_bytes
+        cursor = next_cursor
         partial_batch = ""
         scanned += count
         position = "" if cursor == START else cursor
-        if not position or len(rows) == limit or held_bytes > PAGE_BYTES or time.monotonic() > end_s:
+        is_page_full = len(rows) == limit or held_bytes > PAGE_BYTES
+        if not position or is_page_full or time.monotonic() > end_s:
             break
         fitting = count * BATCH_BYTES // source.connection.reply_bytes
         count = max(1, min(count * COUNT_GROWTH, fitting, source.count_max))
@@ -86,10 +89,10 @@ def id_of(name: bytes) -> str:
 async def resolve(source: Keys | Collection, identifier: str) -> bytes:
     """Returns the name that `id_of` has encoded. A digest requires a search. Raises HttpError."""
     if identifier.startswith("d"):
-        found = await search(source, "", 1, lambda element: id_of(element.name) == identifier, RESOLVE_S_MAX)
-        if found.rows:
-            return found.rows[0].name
-        if found.next:
+        page = await search(source, "", 1, lambda element: id_of(element.name) == identifier, RESOLVE_S_MAX)
+        if page.rows:
+            return page.rows[0].name
+        if page.next:
             raise HttpError(504, f"a name of more than {ID_BYTES_MAX} bytes was not found in time; use redis-cli")
         raise HttpError(404, "the key or element does not exist")
     try:

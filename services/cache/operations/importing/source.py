@@ -14,6 +14,7 @@ from services.cache.operations.importing.connection import RECEIVE_BYTES, TIMEOU
 
 ACK_INTERVAL_S = 0.2
 _MARK_BYTES = 40
+_EOF_PREFIX = b"$EOF:"
 
 
 def receive_snapshot(connection: Connection, file: BinaryIO, on_progress: Callable[[int], None]) -> tuple[int, bytes]:
@@ -28,18 +29,21 @@ def receive_snapshot(connection: Connection, file: BinaryIO, on_progress: Callab
     connection.send([(b"PSYNC", b"?", b"-1")])
     reply = connection.receive_line().split()
     if len(reply) != 3 or reply[0] != b"+FULLRESYNC" or not reply[2].isdigit():
-        raise OperatorError(
-            f"{connection.name} rejected PSYNC: {b' '.join(reply).lstrip(b'-').decode(errors='replace')}"
-        )
+        reason = b" ".join(reply).lstrip(b"-").decode(errors="replace")
+        raise OperatorError(f"{connection.name} rejected PSYNC: {reason}")
+    _, _replication_id, offset = reply
     header = connection.receive_line()
     rest = b""
     if header.startswith(b"$") and header[1:].isdigit():
-        while left := int(header[1:]) - file.tell():
-            file.write(connection.receive(min(left, RECEIVE_BYTES)))
+        size = int(header[1:])
+        while remaining := size - file.tell():
+            file.write(connection.receive(min(remaining, RECEIVE_BYTES)))
             on_progress(file.tell())
-    elif header.startswith(b"$EOF:") and len(header) == 5 + _MARK_BYTES:
+    elif header.startswith(_EOF_PREFIX) and len(header) == len(_EOF_PREFIX) + _MARK_BYTES:
+        eof_marker = header.removeprefix(_EOF_PREFIX)
         data = b""
-        while (end := data.find(header[5:])) < 0:
+        while (end := data.find(eof_marker)) < 0:
+            # The last bytes are held back, because they may be the start of the marker.
             file.write(data[:-_MARK_BYTES])
             on_progress(file.tell())
             data = data[-_MARK_BYTES:] + connection.receive()
@@ -48,7 +52,7 @@ def receive_snapshot(connection: Connection, file: BinaryIO, on_progress: Callab
     else:
         raise OperatorError(f"{connection.name} sent no snapshot: {header.decode(errors='replace')}")
     file.flush()
-    return int(reply[2]), rest
+    return int(offset), rest
 
 
 class CommandStream:
@@ -66,7 +70,9 @@ class CommandStream:
         self._connection = connection
         self._parser = hiredis.Reader()
         self._spool = TemporaryFile()  # noqa: SIM115  # Closed by `close`.
-        self._read_position = self._write_position = 0
+        self._read_position = 0
+        self._write_position = 0
+        """The size of the spool file. It is 0 if all data has been read, because `read` then truncates the file."""
         self._changed = threading.Condition()
         self._error: OperatorError | None = None
         self._is_closed = False
@@ -127,8 +133,8 @@ class CommandStream:
                     raise OperatorError(f"{self._connection.name} has sent nothing for {TIMEOUT_S:.0f} s")
         except (OperatorError, OSError) as error:
             with self._changed:
-                is_spool = isinstance(error, OSError)
-                self._error = OperatorError(
-                    f"cannot write to the temporary directory: {error}" if is_spool else str(error)
-                )
+                if isinstance(error, OSError):
+                    self._error = OperatorError(f"cannot write to the temporary directory: {error}")
+                else:
+                    self._error = OperatorError(str(error))
                 self._changed.notify()

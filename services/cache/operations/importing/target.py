@@ -29,7 +29,7 @@ class ImportTarget:
         self._in_flight: deque[list[Argv]] = deque()
         self._transaction: list[Argv] | None = None
         """The acknowledged commands of the open MULTI transaction, or None outside a transaction."""
-        self._is_holding = False
+        self._is_expiry_suspended = False
         try:
             if self._connection.execute(b"COMMAND", b"INFO", b"IMPORT") == [None]:
                 raise OperatorError(f"{self.name} is not an Orrery cache that supports imports; check --to", code=2)
@@ -61,7 +61,7 @@ class ImportTarget:
 
     def suspend_expiry(self) -> None:
         """Suspends active key expiry in the target cache until `close`. Each sent batch renews the suspension."""
-        self._is_holding = True
+        self._is_expiry_suspended = True
         self._send_batch()
 
     def _enqueue(self, argv: Argv) -> None:
@@ -74,7 +74,7 @@ class ImportTarget:
         batch = self._batch
         self._batch = []
         self._batch_bytes = 0
-        if self._is_holding:
+        if self._is_expiry_suspended:
             batch.append((b"IMPORT", b"HOLD", b"%d" % EXPIRY_SUSPENSION_S))
         while len(self._in_flight) >= BATCHES_IN_FLIGHT_MAX:
             self._check_replies()
@@ -90,7 +90,8 @@ class ImportTarget:
 
     def _check_replies(self) -> None:
         batch = self._in_flight.popleft()
-        for argv, reply in zip(batch, [self._connection.read_reply() for _ in batch], strict=True):
+        replies = [self._connection.read_reply() for _ in batch]
+        for argv, reply in zip(batch, replies, strict=True):
             name = argv[0].upper()
             self._raise_if_rejected(argv, reply)
             if name == b"MULTI":
@@ -104,19 +105,27 @@ class ImportTarget:
 
     def _raise_if_rejected(self, argv: Argv, reply: object) -> None:
         if isinstance(reply, Exception):
-            shown = b" ".join(word[:100] for word in (argv[2:4] if argv[0] == b"IMPORT" else argv[:2]))
-            raise OperatorError(f"{self.name} rejected {repr(shown)[1:]}: {reply}")
+            name_and_key = argv[2:4] if argv[0] == b"IMPORT" else argv[:2]
+            shown = b" ".join(word[:100] for word in name_and_key)
+            quoted = repr(shown).removeprefix("b")
+            raise OperatorError(f"{self.name} rejected {quoted}: {reply}")
 
     def close(self) -> None:
         """Resumes active expiry if possible, and closes the connection."""
-        if self._is_holding:
+        if self._is_expiry_suspended:
             with suppress(OperatorError):
-                self._connection.send([(b"DISCARD",), (b"IMPORT", b"HOLD", b"0")])
-                for _ in range(sum(map(len, self._in_flight)) + 2):
+                batch: list[Argv] = [(b"DISCARD",), (b"IMPORT", b"HOLD", b"0")]
+                self._connection.send(batch)
+                pending_replies = sum(map(len, self._in_flight)) + len(batch)
+                for _ in range(pending_replies):
                     self._connection.read_reply()
         self._connection.close()
 
 
 def count_keys(connection: Connection) -> int:
     """Returns the number of keys in all databases of a server."""
-    return sum(int(line.partition(",")[0].removeprefix("keys=")) for line in connection.info(b"keyspace").values())
+    total = 0
+    for fields in connection.info(b"keyspace").values():
+        keys_field, _, _ = fields.partition(",")
+        total += int(keys_field.removeprefix("keys="))
+    return total

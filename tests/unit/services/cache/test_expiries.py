@@ -35,5 +35,5 @@ def test_repeated_renewal_uses_bounded_memory() -> None:
         expiries.set(b"key", time_ms)
         if time_ms % 3 == 0:
             expiries.remove(b"key")
-    assert len(expiries._order) <= _HEAP_SIZE_MAX
+    assert len(expiries._heap) <= _HEAP_SIZE_MAX
     assert sum(len(bucket.times) for bucket in expiries.buckets[:1]) < KEYS_MAX
