@@ -27,17 +27,18 @@ def run(action: str, data_dir: str, *, json: bool, group: int = 0, at: str = "")
     from plugin.service_api import request_blocking
 
     kind = "tables" if action == "tables" else "shards"
-    found = request_blocking("documents", data_dir, f"{PATH}/{kind}")[kind]
+    entries = request_blocking("documents", data_dir, f"{PATH}/{kind}")[kind]
     if action == "split":
-        leader = next((shard["leader"] for shard in found if int(shard["group"]) == group), None)
+        leader = next((shard["leader"] for shard in entries if int(shard["group"]) == group), None)
         if leader is None:
             raise OperatorError(f"shard {group} does not exist; `orrery documents shards` lists the shards")
         child = request_blocking("documents", data_dir, f"{PATH}/shards/{group}/split", {"key": at}, first_node=leader)
         print(dumps(child) if json else f"split shard {group}: shard {child['group']} starts at {child['low']}")
     elif json:
-        print(dumps(found))
-    elif found:
-        print_rows(list(map(_table_row if action == "tables" else _shard_row, found)), as_json=False)
+        print(dumps(entries))
+    elif entries:
+        to_row = _table_row if action == "tables" else _shard_row
+        print_rows([to_row(entry) for entry in entries], as_json=False)
     else:
         print(f"there are no {kind}")
     return 0

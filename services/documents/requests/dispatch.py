@@ -84,9 +84,12 @@ def _explain_unsupported(action: str) -> str:
 def parse_request(target: str, body: bytes, find: Tables) -> Operation:
     """Returns the operation that a request asks for, or raises RequestError."""
     decoder = plain.DECODERS.get(target)
-    if decoder is not None and len(body) <= plain.BODY_BYTES_MAX and (operation := decoder(body, find)) is not None:
-        return operation
+    if decoder is not None and len(body) <= plain.BODY_BYTES_MAX:
+        operation = decoder(body, find)
+        if operation is not None:
+            return operation
     validator = TARGETS.get(target)
     if validator is None:
-        raise RequestError("UnknownOperationException", _explain_unsupported(target.partition(".")[2]))
+        _, _, action = target.partition(".")
+        raise RequestError("UnknownOperationException", _explain_unsupported(action))
     return validator(Fields(decode_body(body)), find)

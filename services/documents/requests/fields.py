@@ -35,9 +35,11 @@ def has_too_many_values(body: bytes) -> bool:
     unescaped = body.replace(b"\\\\", b"").replace(b'\\"', b"")
     # Removing two adjacent quotation marks leaves every other character on its side of the strings' boundaries.
     structure = unescaped.translate(None, _NOT_STRUCTURAL).replace(b'""', b"")
+    # A value has at most two strings: its name and itself. This check bounds the cost of the split below.
     if structure.count(b'"') > 4 * JSON_VALUES_MAX:
         return True
-    return sum(map(len, structure.split(b'"')[::2])) > JSON_VALUES_MAX
+    outside_strings = structure.split(b'"')[::2]
+    return sum(map(len, outside_strings)) > JSON_VALUES_MAX
 
 
 def decode_body(body: bytes) -> dict[str, Any]:
@@ -53,14 +55,18 @@ def decode_body(body: bytes) -> dict[str, Any]:
     except UnicodeDecodeError:
         raise malformed("The request contains a string that is not valid UTF-8") from None
     except msgspec.DecodeError as error:
-        if "surrogate" in str(error) or ("truncated" in str(error) and _SURROGATE.search(body[-16:])):
+        ends_in_surrogate = "truncated" in str(error) and _SURROGATE.search(body[-16:])
+        if "surrogate" in str(error) or ends_in_surrogate:
             raise invalid("The request contains a string with an unpaired surrogate") from None
         raise malformed(f"The request is not a JSON object: {error}") from None
 
 
 def table_name_of(name_or_arn: str) -> str:
     """Returns the table name in a table ARN, or the argument if it is not an ARN."""
-    return name_or_arn.partition(":table/")[2] or name_or_arn if name_or_arn.startswith("arn:") else name_or_arn
+    if not name_or_arn.startswith("arn:"):
+        return name_or_arn
+    _, _, name = name_or_arn.partition(":table/")
+    return name or name_or_arn
 
 
 def arn_or_empty(name_or_arn: str) -> str:
@@ -88,7 +94,8 @@ def _show_element(element: Any) -> str:
 def show(value: Any) -> str:
     """Returns a bounded rendering of a request member for an error message."""
     if isinstance(value, list):
-        return "[" + ", ".join(map(_show_element, value[:SHOWN_CHARACTERS_MAX]))[:SHOWN_CHARACTERS_MAX] + "]"
+        elements = ", ".join(map(_show_element, value[:SHOWN_CHARACTERS_MAX]))
+        return f"[{elements[:SHOWN_CHARACTERS_MAX]}]"
     return "{}" if value == {} else _show_element(value)[:SHOWN_CHARACTERS_MAX]
 
 
@@ -123,6 +130,7 @@ class Fields:
         self.report(f"Value {shown} at '{self._location(name)}'", f"Member must {constraint}")
 
     def check(self) -> None:
+        """Raises one error that lists all recorded violations, if there are any."""
         if count := len(self._violations):
             noun = "errors" if count > 1 else "error"
             raise invalid(f"{count} validation {noun} detected: {'; '.join(self._violations)}")
@@ -160,6 +168,7 @@ class Fields:
         return "" if value is None else self.check_name(name, value, low)
 
     def check_name(self, name: str, value: str, low: int = 3) -> str:
+        """Returns the table or index name in `value`, and records its violations under the member `name`."""
         value = table_name_of(value)
         if value and not _NAME.fullmatch(value):
             self._violate(name, value, f"satisfy regular expression pattern: {_NAME.pattern}")
@@ -204,6 +213,7 @@ class Fields:
         return None if raw is None else self.nested(name, raw)
 
     def children(self, name: str, low: int | None, high: int, *, required: bool = False) -> list["Fields"]:
+        """Returns the objects in a list member, whose length must be between `low` and `high`."""
         elements = self.get(name, list, low, high, required=required) or []
         return [self.nested(f"{name}.{number}.member", raw) for number, raw in enumerate(elements[:high], 1)]
 

@@ -192,13 +192,20 @@ def batch_get_item(fields: Fields, tables: Tables) -> BatchGet:
             key = fields.normalizer.item(Fields(raw, "Keys").raw)
             gets.append(plan_get(table, key, projection, consistent, arn=arn_or_empty(name)))
     check_unique((get.key for get in gets), DUPLICATE_KEYS)
-    kept = ("ProjectionExpression", "AttributesToGet", "ExpressionAttributeNames", "ConsistentRead")
-    parameters = {name: {key: each.raw[key] for key in kept if key in each.raw} for name, each, _ in requests}
+    echoed = ("ProjectionExpression", "AttributesToGet", "ExpressionAttributeNames", "ConsistentRead")
+    parameters = {}
+    for name, request, _ in requests:
+        parameters[name] = {member: request.raw[member] for member in echoed if member in request.raw}
     return BatchGet(tuple(gets), parameters, capacity)
 
 
 def _one_of(fields: Fields, names: Iterable[str], message: str) -> tuple[str, Fields]:
-    present = [(name, child) for name in names if (child := fields.child(name)) is not None]
+    """Returns the name and the object of the only member in `names` that is present, or raises `message`."""
+    present = []
+    for name in names:
+        child = fields.child(name)
+        if child is not None:
+            present.append((name, child))
     if len(present) != 1:
         raise invalid(message)
     return present[0]
@@ -206,6 +213,7 @@ def _one_of(fields: Fields, names: Iterable[str], message: str) -> tuple[str, Fi
 
 def _write_request(fields: Fields, table_name: str, number: int, entry: Any) -> tuple[str, dict[str, Any]]:
     """Returns the kind and the item or key of one entry of BatchWriteItem."""
+    # Fast path: a well-formed put needs no `Fields`.
     put = entry.get("PutRequest") if type(entry) is dict and len(entry) == 1 else None
     if type(put) is dict and type(put.get("Item")) is dict:
         return "put", put["Item"]
@@ -255,7 +263,7 @@ def batch_write_item(fields: Fields, tables: Tables) -> WriteItems:
                 writes.append(plan_put(table, item, arn))
             else:
                 writes.append(WriteItem(table, plan_write(table, item, Write(kind, b"")), arn=arn))
-    check_unique((each.write.key for each in writes), DUPLICATE_KEYS)
+    check_unique((operation.write.key for operation in writes), DUPLICATE_KEYS)
     return WriteItems(tuple(writes), False, capacity, metrics)
 
 
@@ -268,7 +276,10 @@ def transact_get_items(fields: Fields, tables: Tables) -> TransactGet:
         if request is not None:
             name = request.table_name()
             raw = request.get("Key", dict, required=True)
-            parsed.append((name, request.table_arn(), _projection(request), fields.normalizer.item(raw)))
+            arn = request.table_arn()
+            projection = _projection(request)
+            key = fields.normalizer.item(raw)
+            parsed.append((name, arn, projection, key))
     fields.check()
     gets = []
     errors: list[RequestError | None] = []
@@ -289,7 +300,8 @@ def _write_size(write: Write) -> int:
     steps = [*write.condition, *(step for action in write.actions for step in action.operand)]
     values = [step.value for step in steps if step.value]
     # All uses of a placeholder share one object, which is measured once.
-    sizes = {key: value_size(value) for key, value in {id(value): value for value in values}.items()}
+    distinct = {id(value): value for value in values}
+    sizes = {identity: value_size(value) for identity, value in distinct.items()}
     return stored_size(write.item) + sum(sizes[id(value)] for value in values)
 
 
@@ -299,15 +311,16 @@ def plan_transaction(fields: Fields, writes: list[WriteItem]) -> WriteItems:
     metrics = fields.collection_metrics()
     token = fields.get("ClientRequestToken", str, 1, 36)
     fields.check()
-    check_unique(each.write.key for each in writes)
-    if sum(_write_size(each.write) for each in writes) > TRANSACTION_BYTES_MAX:
+    check_unique(operation.write.key for operation in writes)
+    if sum(_write_size(operation.write) for operation in writes) > TRANSACTION_BYTES_MAX:
         raise invalid(_TRANSACTION_TOO_LARGE)
-    _check_encoded_size(each.write for each in writes)
+    _check_encoded_size(operation.write for operation in writes)
     try:
         encoded = msgspec.json.encode(fields.raw, order="sorted") if token else b""
     except RecursionError:
         raise invalid(TOO_DEEP) from None
-    return WriteItems(tuple(writes), True, capacity, metrics, token, blake2b(encoded, digest_size=16).digest())
+    fingerprint = blake2b(encoded, digest_size=16).digest()
+    return WriteItems(tuple(writes), True, capacity, metrics, token, fingerprint)
 
 
 def transact_write_items(fields: Fields, tables: Tables) -> WriteItems:
@@ -321,9 +334,12 @@ def transact_write_items(fields: Fields, tables: Tables) -> WriteItems:
             entry, _ACTION_KINDS, "TransactItems can only contain one of Check, Put, Update or Delete"
         )
         request.get("UpdateExpression", str, required=choice == "Update")
-        parsed.append((request.table_name(), request.table_arn(), *_parse_write(_ACTION_KINDS[choice], request)))
+        name = request.table_name()
+        arn = request.table_arn()
+        item, write = _parse_write(_ACTION_KINDS[choice], request)
+        parsed.append((name, arn, item, write))
         # Repeated placeholders can make a small request very large, so stop before all actions are expanded.
-        values_bytes += _write_size(parsed[-1][-1])
+        values_bytes += _write_size(write)
         if values_bytes > TRANSACTION_BYTES_MAX:
             raise invalid(_TRANSACTION_TOO_LARGE)
     writes = []

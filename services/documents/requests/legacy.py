@@ -24,26 +24,29 @@ _OPERATORS = {
     "GE": (">=", 1),
     "CONTAINS": ("contains", 1),
 }
+"""The expression operator and the number of values of each ComparisonOperator. None means one or more values."""
 
 
 def bindings_for(fields: Fields, legacy: tuple[str, ...], expressions: tuple[str, ...]) -> Bindings:
     """Returns the request's placeholders. Rejects a request that mixes legacy parameters with expressions."""
-    old = [name for name in legacy if fields.raw.get(name) is not None]
-    new = [name for name in expressions if fields.get(name, str) is not None]
-    if old and new:
+    used_legacy = [name for name in legacy if fields.raw.get(name) is not None]
+    used_expressions = [name for name in expressions if fields.get(name, str) is not None]
+    if used_legacy and used_expressions:
         raise invalid(
             "Can not use both expression and non-expression parameters in the same request: "
-            f"Non-expression parameters: {{{', '.join(old)}}} Expression parameters: {{{', '.join(new)}}}"
+            f"Non-expression parameters: {{{', '.join(used_legacy)}}} "
+            f"Expression parameters: {{{', '.join(used_expressions)}}}"
         )
     names = fields.get("ExpressionAttributeNames", dict)
     values = fields.get("ExpressionAttributeValues", dict)
-    if names is not None and not new:
+    if names is not None and not used_expressions:
         raise invalid("ExpressionAttributeNames can only be specified when using expressions")
-    if values is not None and not new:
+    if values is not None and not used_expressions:
         absent = [name for name in expressions if name != "ProjectionExpression"] or ["ConditionExpression"]
+        verb = "are" if len(absent) > 1 else "is"
         raise invalid(
             "ExpressionAttributeValues can only be specified when using expressions: "
-            f"{' and '.join(absent)} {'are' if len(absent) > 1 else 'is'} null"
+            f"{' and '.join(absent)} {verb} null"
         )
     return Bindings(names, values, fields.normalizer)
 
@@ -58,7 +61,8 @@ def _entries(fields: Fields, parameter: str) -> list[tuple[str, Fields]]:
 
 def _comparison(name: str, operator: str, values: list[Value]) -> Program:
     op, count = _OPERATORS[operator]
-    if (not values) if count is None else len(values) != count:
+    has_valid_count = bool(values) if count is None else len(values) == count
+    if not has_valid_count:
         raise invalid_parameter(f"Invalid number of argument(s) for the {operator} ComparisonOperator")
     try:
         check_operands(op, [None, *values])
@@ -66,7 +70,9 @@ def _comparison(name: str, operator: str, values: list[Value]) -> Program:
         raise invalid_parameter(f"ComparisonOperator {operator} is not valid for these values: {error}") from None
     program = (path_step(name), *map(value_step, values), Step(op, len(values) + 1))
     if operator == "NOT_CONTAINS":
-        return join("AND", [(path_step(name), Step("attribute_exists", 1)), (*program, Step("NOT", 1))])
+        exists = (path_step(name), Step("attribute_exists", 1))
+        negated = (*program, Step("NOT", 1))
+        return join("AND", [exists, negated])
     return program
 
 
@@ -78,7 +84,10 @@ def _condition(name: str, entry: Fields, is_expected: bool) -> Program:
     entry.check()
     if value is not None and listed is not None:
         raise invalid_parameter(f"Value and AttributeValueList cannot be used together for Attribute: {name}")
-    values = [entry.normalizer.value(raw) for raw in (listed or () if value is None else [value])]
+    raw_values = listed or ()
+    if value is not None:
+        raw_values = [value]
+    values = [entry.normalizer.value(raw) for raw in raw_values]
     if operator:
         if exists is not None:
             raise invalid_parameter(f"Exists and ComparisonOperator cannot be used together for Attribute: {name}")
@@ -98,7 +107,9 @@ def legacy_condition(fields: Fields, parameter: str) -> Program:
     if parameter not in fields.raw:
         return ()
     op = "AND" if parameter == "KeyConditions" else fields.choice("ConditionalOperator", ("AND", "OR"), "AND")
-    return join(op, [_condition(name, entry, parameter == "Expected") for name, entry in _entries(fields, parameter)])
+    is_expected = parameter == "Expected"
+    conditions = [_condition(name, entry, is_expected) for name, entry in _entries(fields, parameter)]
+    return join(op, conditions)
 
 
 def legacy_projection(fields: Fields) -> tuple[Path, ...]:

@@ -19,9 +19,13 @@ _TOKEN = re.compile(
     r"""--[^\r\n]*|/\*(?>[^*]|\*(?!/))*+(?:\*/)?|'[^']*'?|"[^"]*"?"""
     r"|(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?|\w+|<<|>>|<>|<=|>=|!=|\S"
 )
+"""A comment, a quoted string or name, a number, a word, or an operator. Comments and quotations may be unterminated."""
 _OPERATORS = ("AND", "OR", "NOT", "BETWEEN", "IN", "=", "<>", "<", "<=", ">", ">=", "(", ")", ",", "+", "-")
 _SIGNS = ("+", "-")
+_CLOSING_BRACKETS = {"{": "}", "[": "]", "<<": ">>"}
+"""The closing brackets of a map, a list and a set."""
 _CLAUSES = ("FROM", "WHERE", "SET", "REMOVE", "ORDER", "RETURNING", "")
+"""The tokens that end an expression. The empty string is the end of the statement."""
 _CONSTANTS = {"TRUE": {"BOOL": True}, "FALSE": {"BOOL": False}, "NULL": {"NULL": True}}
 _SET_FUNCTIONS = {"SET_ADD": "ADD", "SET_DELETE": "DELETE"}
 """The clause of an update expression that implements each set function."""
@@ -46,22 +50,27 @@ class ParsedStatement(Struct, frozen=True):
 
 
 class _Reader:
+    """A tokenizer and parser for one statement. It collects the names and values that placeholders stand for."""
+
     def __init__(self, text: str, parameters: list[Any]) -> None:
         self.tokens: list[str] = []
-        end = -1
+        """The unread tokens. After construction they are in reverse order, so `pop` reads the next one."""
+        previous_end = -1
         for match in _TOKEN.finditer(text):
             lexeme = match[0]
             if lexeme.startswith("/*") and not lexeme.endswith("*/", 2):
                 raise invalid("Statement wasn't well formed, can't be processed: Unterminated comment")
             if lexeme.startswith(("--", "/*")):
                 continue
-            if lexeme[0] in "'\"" and (len(lexeme) == 1 or lexeme[-1] != lexeme[0]):
+            is_quoted = lexeme[0] in "'\""
+            if is_quoted and (len(lexeme) == 1 or lexeme[-1] != lexeme[0]):
                 raise invalid("Statement wasn't well formed, can't be processed: Unterminated quotation")
-            if lexeme[0] in "'\"" and match.start() == end and self.tokens[-1][0] == lexeme[0]:
+            continues_quotation = is_quoted and match.start() == previous_end and self.tokens[-1][0] == lexeme[0]
+            if continues_quotation:
                 self.tokens[-1] = self.tokens[-1][:-1] + lexeme  # A doubled quote stands for one quote.
             else:
                 self.tokens.append(lexeme)
-            end = match.end()
+            previous_end = match.end()
         if self.tokens.count("?") != len(parameters):
             raise invalid("Number of parameters in request and statement don't match.")
         if self.tokens[-1:] == [";"]:
@@ -69,9 +78,12 @@ class _Reader:
         self.tokens.reverse()
         self.parameters = iter(parameters)
         self.names: dict[str, Any] = {}
+        """The attribute names by placeholder, such as `#0`."""
         self.values: dict[str, Any] = {}
+        """The attribute values by placeholder, such as `:0`."""
 
     def peek(self, distance: int = 1) -> str:
+        """Returns an unread token in upper case, or an empty string past the end. The next token has distance 1."""
         lexeme = self.tokens[-distance] if len(self.tokens) >= distance else ""
         return lexeme.upper() if lexeme.isascii() else lexeme  # Some other letters have an ASCII capital.
 
@@ -80,7 +92,11 @@ class _Reader:
         return invalid(f"Statement wasn't well formed, can't be processed: Unexpected {lexeme}")
 
     def accept(self, word: str) -> bool:
-        return self.peek() == word and bool(self.tokens.pop())
+        """Consumes the next token if it is `word`, and returns whether it was."""
+        if self.peek() != word:
+            return False
+        self.tokens.pop()
+        return True
 
     def expect(self, word: str) -> None:
         if not self.accept(word):
@@ -102,18 +118,23 @@ class _Reader:
             return next(self.parameters)
         if self.peek() in _CONSTANTS:
             return _CONSTANTS[self.tokens.pop().upper()]
-        if self.peek() in ("{", "[", "<<"):
-            return self.collection({"{": "}", "[": "]", "<<": ">>"}[self.tokens.pop()], depth)
+        if self.peek() in _CLOSING_BRACKETS:
+            opening = self.tokens.pop()
+            return self.collection(_CLOSING_BRACKETS[opening], depth)
         signs: list[str] = []
         while self.peek() in _SIGNS:
             signs.append(self.tokens.pop())
-        if self.peek().removeprefix(".")[:1].isdigit():
-            return {"N": "-" * (signs.count("-") % 2) + self.tokens.pop()}
+        is_number = self.peek().removeprefix(".")[:1].isdigit()
+        if is_number:
+            is_negative = signs.count("-") % 2 == 1
+            digits = self.tokens.pop()
+            return {"N": f"-{digits}" if is_negative else digits}
         if signs:
             raise self.error()
         return {"S": self.quoted("'")}
 
     def collection(self, closing: str, depth: int) -> Any:
+        """Reads a map, a list or a set whose opening bracket has been consumed."""
         names: list[str] = []
         elements: list[Any] = []
         while not self.accept(closing):
@@ -125,23 +146,29 @@ class _Reader:
             elements.append(self.literal(depth + 1))
         if len(set(names)) != len(names):
             raise invalid("Statement wasn't well formed, can't be processed: Duplicate attribute name in a map")
-        if closing != ">>":
-            return {"L": elements} if closing == "]" else {"M": dict(zip(names, elements, strict=True))}
-        for kind in "SNB":
+        if closing == "]":
+            return {"L": elements}
+        if closing == "}":
+            return {"M": dict(zip(names, elements, strict=True))}
+        for kind in ("S", "N", "B"):
             if all(isinstance(element, dict) and kind in element for element in elements):
                 return {kind + "S": [element[kind] for element in elements]}
         raise invalid("The members of a set must all be strings, all be numbers, or all be binary")
 
     def path(self) -> str:
+        """Reads a document path, and returns it with placeholders for its names."""
         if self.peek() == "MISSING":  # This is a constant, so it must not be read as the name of an attribute.
             raise self.error()
         text = self.name(self.identifier())
         while self.peek() in (".", "["):
             if self.tokens.pop() == ".":
                 text += f".{self.name(self.identifier())}"
+                continue
+            if self.peek().isdigit():
+                text += f"[{self.tokens.pop()}]"
             else:
-                text += f"[{self.tokens.pop()}]" if self.peek().isdigit() else "." + self.name(self.quoted("'"))
-                self.expect("]")
+                text += "." + self.name(self.quoted("'"))
+            self.expect("]")
         return text
 
     def name(self, name: str) -> str:
@@ -158,14 +185,16 @@ class _Reader:
         """Returns `error`, with attribute names and `?` in place of the placeholders that a syntax error quotes."""
         if not re.match(r"Invalid [\w ]+: Syntax error;", error.message):
             return error
-        return invalid(_PLACEHOLDER.sub(lambda found: self.names.get(found[0], "?"), error.message))
+        return invalid(_PLACEHOLDER.sub(lambda match: self.names.get(match[0], "?"), error.message))
 
     def type_test(self, path: str) -> str:
         """Rewrites the rest of an IS predicate."""
         is_negated = self.accept("NOT")
         if self.one_of("MISSING", "NULL") == "MISSING":
-            return f"attribute{'' if is_negated else '_not'}_exists({path})"
-        return f"{'NOT ' if is_negated else ''}attribute_type({path},{self.constant({'S': 'NULL'})})"
+            return f"attribute_exists({path})" if is_negated else f"attribute_not_exists({path})"
+        null_type = self.constant({"S": "NULL"})
+        test = f"attribute_type({path},{null_type})"
+        return f"NOT {test}" if is_negated else test
 
     def actions(self) -> Iterator[tuple[str, str]]:
         """Yields the clause and the text of each action of an UPDATE's SET and REMOVE clauses."""
@@ -194,30 +223,37 @@ class _Reader:
         return _SET_FUNCTIONS[function], f"{target} {self.constant(members)}"
 
     def resolve(self, path: str) -> list[str]:
+        """Returns the parts of a path with names in place of placeholders, so that two paths can be compared."""
         return [str(self.names.get(part, part)) for part in re.split(r"(#[0-9]+)", path)]
 
     def expression(self, *, ends_at_comma: bool = False) -> str:
         """Rewrites the tokens up to the next clause, or with `ends_at_comma` up to a comma outside parentheses."""
         parts: list[str] = []
         depth = 0
-        while (lexeme := self.peek()) not in _CLAUSES and not (ends_at_comma and lexeme == "," and not depth):
+        while (lexeme := self.peek()) not in _CLAUSES:
+            if ends_at_comma and lexeme == "," and depth == 0:
+                break
             previous = parts[-1] if parts else "("
+            is_unary_sign = lexeme in _SIGNS and previous in _OPERATORS and previous != ")"
             if lexeme == "(":
                 depth += 1
             elif lexeme == ")":
                 depth -= 1
             if lexeme == "[" and previous == "IN":
-                parts.append(f"({','.join(map(self.constant, self.literal()['L']))})")
+                candidates = self.literal()["L"]
+                placeholders = ",".join(map(self.constant, candidates))
+                parts.append(f"({placeholders})")
             elif lexeme == "NOT" and self.peek(2) in ("IN", "BETWEEN"):
+                # `a NOT IN b` becomes `NOT a IN b`.
                 parts.insert(_last_operand_start(parts), self.tokens.pop().upper())
             elif lexeme == "!=":
                 self.tokens[-1] = "<>"
-            elif lexeme in _OPERATORS and not (lexeme in _SIGNS and previous in _OPERATORS and previous != ")"):
+            elif lexeme in _OPERATORS and not is_unary_sign:
                 parts.append(self.tokens.pop().upper())
             elif lexeme == "IS" and previous.startswith("#"):
                 self.tokens.pop()
                 parts[-1] = self.type_test(previous)
-            elif lexeme.isidentifier() and self.peek(2) == "(":
+            elif lexeme.isidentifier() and self.peek(2) == "(":  # A function call.
                 parts.append(self.tokens.pop().lower())
             elif lexeme[0] == '"' or (lexeme.isidentifier() and lexeme not in _CONSTANTS):
                 parts.append(self.path())
@@ -236,7 +272,8 @@ class _Reader:
         order: Ordering = {}
         while not order or self.accept(","):
             name = self.identifier()
-            order.setdefault(name, not self.accept("ASC") and self.accept("DESC"))
+            is_descending = not self.accept("ASC") and self.accept("DESC")
+            order.setdefault(name, is_descending)
         return order
 
     def returning(self, kind: str) -> str:
@@ -271,42 +308,48 @@ def parse_statement(text: str, parameters: list[Any], normalizer: Normalizer) ->
     reader = _Reader(text, parameters)
     if is_exists := reader.accept("EXISTS"):
         reader.expect("(")
+        # The tokens are reversed, so index 0 is the last token of the statement.
         if reader.peek() != "SELECT" or reader.tokens.pop(0) != ")":
             raise invalid("Statement wasn't well formed, can't be processed: EXISTS takes one SELECT in parentheses")
-    kind = next((word.lower() for word in ("SELECT", "INSERT", "UPDATE", "DELETE") if reader.accept(word)), None)
-    if kind is None:
-        raise reader.error()
-    projection = reader.expression() if kind == "select" and not reader.accept("*") else None
+    kind = reader.one_of("SELECT", "INSERT", "UPDATE", "DELETE").lower()
+    projection = None
+    if kind == "select" and not reader.accept("*"):
+        projection = reader.expression()
     if kind != "update":
         reader.expect("INTO" if kind == "insert" else "FROM")
     table = reader.identifier()
-    index = reader.identifier() if kind == "select" and reader.accept(".") else ""
+    index = ""
+    if kind == "select" and reader.accept("."):
+        index = reader.identifier()
     item: Item = {}
     if kind == "insert":
         reader.expect("VALUE")
         reader.expect("{")
         item = normalizer.item(reader.collection("}", 1)["M"])
-    clauses: dict[str, list[str]] = {}
+    update = None
     if kind == "update":
+        clauses: dict[str, list[str]] = {}
         for clause, action in reader.actions():
             clauses.setdefault(clause, []).append(action)
-    where = reader.expression() if kind != "insert" and reader.accept("WHERE") else None
-    order = reader.ordering() if kind == "select" and not is_exists and reader.accept("ORDER") else {}
-    return_values = reader.returning(kind) if kind in ("update", "delete") and reader.accept("RETURNING") else "NONE"
+        update = " ".join(f"{clause} {', '.join(parts)}" for clause, parts in clauses.items())
+    where = None
+    if kind != "insert" and reader.accept("WHERE"):
+        where = reader.expression()
+    order: Ordering = {}
+    if kind == "select" and not is_exists and reader.accept("ORDER"):
+        order = reader.ordering()
+    return_values = "NONE"
+    if kind in ("update", "delete") and reader.accept("RETURNING"):
+        return_values = reader.returning(kind)
     if reader.tokens:
         raise reader.error()
     bindings = Bindings(reader.names or None, reader.values or None, normalizer)
-    update = " ".join(f"{clause} {', '.join(parts)}" for clause, parts in clauses.items()) if kind == "update" else None
     try:
-        programs = bindings.condition("WHERE clause", where), bindings.update(update), bindings.projection(projection)
+        condition = bindings.condition("WHERE clause", where)
+        actions = bindings.update(update)
+        paths = bindings.projection(projection)
     except RequestError as error:
         raise reader.without_placeholders(error) from None
-    return ParsedStatement(
-        "exists" if is_exists else kind,
-        table,
-        index,
-        item,
-        *programs,
-        order,
-        return_values,
-    )
+    if is_exists:
+        kind = "exists"
+    return ParsedStatement(kind, table, index, item, condition, actions, paths, order, return_values)

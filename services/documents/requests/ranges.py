@@ -64,7 +64,8 @@ def _operands(schema: Table | Index, key: KeyAttribute, conditions: KeyCondition
     is_partition = key in schema.partition
     if key.name not in conditions:
         rule = _EQUAL_HASH_KEYS if is_partition else _EQUAL_RANGE_KEYS
-        raise invalid(f"Query condition missed key schema element: {key.name}{rule * _is_compound(schema)}")
+        detail = rule if _is_compound(schema) else ""
+        raise invalid(f"Query condition missed key schema element: {key.name}{detail}")
     op, values = conditions[key.name]
     for value in values:
         if key.type not in value:
@@ -85,23 +86,24 @@ def query_range(table: Table, index: Index | None, conditions: KeyConditions) ->
             raise invalid(_UNSUPPORTED + detail)
         partition[key.name] = values[0]
     prefix = entry_prefix(table, index, partition)
-    count = len(conditions) - len(partition)
-    if count > len(schema.sort):
+    sort_conditions = len(conditions) - len(partition)
+    if sort_conditions > len(schema.sort):
         raise invalid(_UNSUPPORTED)
-    for number, key in enumerate(schema.sort[:count], 1):
+    for number, key in enumerate(schema.sort[:sort_conditions], 1):
         op, values = _operands(schema, key, conditions)
         if op == "=":
             prefix += encode_component(values[0])
-        elif number < count:
+        elif number < sort_conditions:
             raise invalid(_UNSUPPORTED + _EQUAL_RANGE_KEYS)
         elif op == "begins_with":
             stem = prefix + encode_prefix(values[0])
             return stem, prefix_end(stem)
         else:
-            first = prefix + encode_component(values[0])
-            beyond = prefix_end(prefix + encode_component(values[-1]))
-            start = {">": beyond, ">=": first, "BETWEEN": first}.get(op, prefix)
-            return start, {"<": first, "<=": beyond, "BETWEEN": beyond}.get(op, prefix_end(prefix))
+            at_operand = prefix + encode_component(values[0])
+            after_operand = prefix_end(prefix + encode_component(values[-1]))
+            starts = {">": after_operand, ">=": at_operand, "BETWEEN": at_operand}
+            ends = {"<": at_operand, "<=": after_operand, "BETWEEN": after_operand}
+            return starts.get(op, prefix), ends.get(op, prefix_end(prefix))
     return prefix, prefix_end(prefix)
 
 
@@ -157,7 +159,10 @@ def _check_select(select: str, projection: tuple[Path, ...], index_name: str) ->
 
 def with_index_projection(read: RangeRead, select: str) -> RangeRead:
     """Decides whether a read of an index needs the table's items, which only a local index can provide."""
-    if read.index is None or (names := projected_names(read.table, read.index)) is None:
+    if read.index is None:
+        return read
+    names = projected_names(read.table, read.index)
+    if names is None:
         return read
     missing = [str(path[0]) for path in read.projection if path[0] not in names]
     if not read.index.is_local:
@@ -171,8 +176,11 @@ def with_index_projection(read: RangeRead, select: str) -> RangeRead:
         return read
     if select == "ALL_ATTRIBUTES" or missing:
         return replace(read, fetches_items=True)
-    if any(step.path and step.path[0] not in names for step in read.filter):
-        return replace(read, fetches_items=True, projection=read.projection or tuple((name,) for name in sorted(names)))
+    filter_needs_items = any(step.path and step.path[0] not in names for step in read.filter)
+    if filter_needs_items:
+        # The fetched items have all attributes, but the response must have only those of the index.
+        projection = read.projection or tuple((name,) for name in sorted(names))
+        return replace(read, fetches_items=True, projection=projection)
     return read
 
 
@@ -226,16 +234,14 @@ def read_range(is_scan: bool, fields: Fields, tables: Tables) -> RangeRead:
     conditions: KeyConditions = {}
     if not is_scan:
         text = fields.raw.get("KeyConditionExpression")
-        conditions = key_conditions(
-            legacy_condition(fields, "KeyConditions") or bindings.condition(expressions[2], text)
-        )
+        key_condition = legacy_condition(fields, "KeyConditions") or bindings.condition("KeyConditionExpression", text)
+        conditions = key_conditions(key_condition)
         if not conditions:
             raise invalid(
                 "Either the KeyConditions or KeyConditionExpression parameter must be specified in the request."
             )
-    condition = legacy_condition(fields, filter_name) or bindings.condition(
-        expressions[1], fields.raw.get(expressions[1])
-    )
+    filter_text = fields.raw.get("FilterExpression")
+    condition = legacy_condition(fields, filter_name) or bindings.condition("FilterExpression", filter_text)
     projection = legacy_projection(fields) or bindings.projection(fields.raw.get("ProjectionExpression"))
     bindings.finish()
     _check_select(select, projection, index_name)
@@ -243,7 +249,8 @@ def read_range(is_scan: bool, fields: Fields, tables: Tables) -> RangeRead:
     index = find_index(table, index_name, consistent)
     key_range = scan_range(table, index, *segment) if is_scan else query_range(table, index, conditions)
     if condition and not is_scan:
-        for key in (index or table).partition + (index or table).sort:
+        schema = index or table
+        for key in schema.partition + schema.sort:
             if any(step.path[:1] == (key.name,) for step in condition):
                 raise invalid(
                     f"Filter Expression can only contain non-primary key attributes: Primary key attribute: {key.name}"
@@ -265,4 +272,7 @@ def read_range(is_scan: bool, fields: Fields, tables: Tables) -> RangeRead:
         arn=fields.table_arn(),
     )
     read = with_index_projection(read, select)
-    return read if start_key is None else resume(read, start_position(read, fields.normalizer.item(start_key)))
+    if start_key is None:
+        return read
+    position = start_position(read, fields.normalizer.item(start_key))
+    return resume(read, position)

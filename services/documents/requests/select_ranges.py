@@ -52,30 +52,41 @@ def _is_key_value(schema: Table | Index, name: str, value: Value) -> bool:
 
 
 def _comparison(schema: Table | Index, op: str, operands: list[Step]) -> list[_Alternative]:
+    """Returns the alternatives for one comparison, or `_ANY_KEY` if it does not restrict a key attribute."""
     if op in MIRRORED_OPERATORS and operands[0].value:
         op = MIRRORED_OPERATORS[op]
         operands = [operands[1], operands[0]]
     path = operands[0].path
     values = [step.value for step in operands[1:] if step.value]
-    if len(values) != len(operands) - 1 or all(path != (key.name,) for key in schema.partition + schema.sort):
+    has_constant_operands = len(values) == len(operands) - 1
+    if not has_constant_operands:
+        return _ANY_KEY
+    if all(path != (key.name,) for key in schema.partition + schema.sort):
         return _ANY_KEY
     name = str(path[0])
     valid = [value for value in values if _is_key_value(schema, name, value)]
     if op in ("=", "IN"):
         return [_Alternative({name: value}) for value in valid]
-    return [_Alternative({}, ((name, op, values),))] if op in KEY_OPERATORS and valid == values else _ANY_KEY
+    if op in KEY_OPERATORS and valid == values:
+        bound = (name, op, values)
+        return [_Alternative({}, (bound,))]
+    return _ANY_KEY
 
 
 def _fixes_partition(schema: Table | Index, alternatives: list[_Alternative]) -> bool:
-    return all(key.name in each.equalities for each in alternatives for key in schema.partition)
+    """Returns whether every alternative has an equality for every attribute of the partition key."""
+    return all(key.name in alternative.equalities for alternative in alternatives for key in schema.partition)
 
 
 def _both(left: list[_Alternative], right: list[_Alternative]) -> list[_Alternative]:
-    return [
-        _Alternative(one.equalities | other.equalities, (one.bounds + other.bounds)[:BOUNDS_MAX])
-        for one, other in product(left, right)
-        if all(one.equalities.get(name, value) == value for name, value in other.equalities.items())
-    ]
+    """Returns the conjunction of each pair of alternatives whose equalities do not contradict each other."""
+    combined = []
+    for one, other in product(left, right):
+        is_consistent = all(one.equalities.get(name, value) == value for name, value in other.equalities.items())
+        if is_consistent:
+            bounds = one.bounds + other.bounds
+            combined.append(_Alternative(one.equalities | other.equalities, bounds[:BOUNDS_MAX]))
+    return combined
 
 
 def _alternatives(schema: Table | Index, where: Program) -> list[_Alternative]:
@@ -86,24 +97,33 @@ def _alternatives(schema: Table | Index, where: Program) -> list[_Alternative]:
         operands = stack[len(stack) - step.arity :]
         del stack[len(stack) - step.arity :]
         if step.op == "AND":
-            left = operands[0][1]
-            right = operands[1][1]
-            if left is _ANY_KEY or right is _ANY_KEY:
-                found = right if left is _ANY_KEY else left
-            elif (count := len(left) * len(right)) > min(RANGES_MAX, remaining):
-                found = left if _fixes_partition(schema, left) else right
+            (_, left), (_, right) = operands
+            combinations = len(left) * len(right)
+            if left is _ANY_KEY:
+                result = right
+            elif right is _ANY_KEY:
+                result = left
+            elif combinations > min(RANGES_MAX, remaining):
+                result = left if _fixes_partition(schema, left) else right
             else:
-                found = _both(left, right)
-                remaining = remaining - count
+                result = _both(left, right)
+                remaining -= combinations
         elif step.op == "OR":
-            found = operands[0][1] + operands[1][1]
+            (_, left), (_, right) = operands
+            result = left + right
+        elif operands:
+            result = _comparison(schema, step.op, [operand for operand, _ in operands])
         else:
-            found = _comparison(schema, step.op, [operand for operand, _ in operands]) if operands else _ANY_KEY
-        stack.append((step, found))
-    return stack[0][1] if stack else _ANY_KEY
+            result = _ANY_KEY
+        stack.append((step, result))
+    if not stack:
+        return _ANY_KEY
+    _, result = stack[0]
+    return result
 
 
 def _key_range(table: Table, index: Index | None, alternative: _Alternative) -> KeyRange:
+    """Returns the range for the equalities on the leading key attributes and the bounds on the next attribute."""
     schema = index or table
     fixed: KeyConditions = {}
     bounded: list[KeyConditions] = []
@@ -119,12 +139,14 @@ def _key_range(table: Table, index: Index | None, alternative: _Alternative) -> 
 def _merged_ranges(table: Table, index: Index | None, alternatives: list[_Alternative]) -> list[tuple[KeyRange, Item]]:
     """Returns disjoint ranges in key order, each with equalities that include its partition key."""
     merged: list[tuple[KeyRange, Item]] = []
-    found = [(_key_range(table, index, each), each.equalities) for each in alternatives]
-    for (start, end), equalities in sorted(found, key=lambda each: each[0]):
-        if merged and start < merged[-1][0][1]:
-            first, last = merged[-1][0]
-            merged[-1] = (first, max(last, end)), equalities
-        elif start < end:
+    ranges = [(_key_range(table, index, alternative), alternative.equalities) for alternative in alternatives]
+    for (start, end), equalities in sorted(ranges, key=lambda pair: pair[0]):
+        if merged:
+            (previous_start, previous_end), _ = merged[-1]
+            if start < previous_end:
+                merged[-1] = (previous_start, max(previous_end, end)), equalities
+                continue
+        if start < end:
             merged.append(((start, end), equalities))
     return merged
 
@@ -133,14 +155,15 @@ def _effective_order(schema: Table | Index, alternatives: list[_Alternative], or
     """Returns the terms whose attributes can vary. Rejects an order in which the ranges cannot be read."""
 
     def varies(name: str) -> bool:
-        values = [each.equalities.get(name) for each in alternatives]
+        values = [alternative.equalities.get(name) for alternative in alternatives]
         return any(value is None or value != values[0] for value in values)
 
     for name in order:
         if all(key.name != name for key in schema.partition + schema.sort):
             raise invalid(f"Variable reference {name} in ORDER BY clause must be part of the primary key")
     terms = {name: is_descending for name, is_descending in order.items() if varies(name)}
-    partition, sort = ([key.name for key in keys if varies(key.name)] for keys in (schema.partition, schema.sort))
+    partition = [key.name for key in schema.partition if varies(key.name)]
+    sort = [key.name for key in schema.sort if varies(key.name)]
     leading = list(terms)[: len(partition)]
     remaining = list(terms)[len(partition) :]
     if any(name not in partition for name in leading):
@@ -148,7 +171,9 @@ def _effective_order(schema: Table | Index, alternatives: list[_Alternative], or
             "Must have hash key first in ORDER BY clause when more than one hash key condition specified in WHERE "
             "clause."
         )
-    if remaining != sort[: len(remaining)] or len({terms[name] for name in remaining}) > 1:
+    follows_schema = remaining == sort[: len(remaining)]
+    directions = {terms[name] for name in remaining}
+    if not follows_schema or len(directions) > 1:
         raise invalid("The sort keys in ORDER BY clause must have the order of the key schema, and one direction")
     return terms
 
@@ -167,9 +192,11 @@ def select_ranges(table: Table, index: Index | None, where: Program, order: Orde
         return None
     ranges = _merged_ranges(table, index, alternatives)
     terms = _effective_order(schema, alternatives, order)
-    if reverse := any(terms.get(key.name) for key in schema.sort):
+    reverse = any(terms.get(key.name) for key in schema.sort)
+    if reverse:
         ranges.reverse()
+    # The sort is stable, so sorting by the last term first gives the first term the highest priority.
     for name in reversed(terms):
         if any(key.name == name for key in schema.partition):
-            ranges.sort(key=lambda each: ordered(each[1][name]), reverse=terms[name])
+            ranges.sort(key=lambda pair: ordered(pair[1][name]), reverse=terms[name])
     return Selection([bounds for bounds, _ in ranges], reverse)

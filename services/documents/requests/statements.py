@@ -37,7 +37,8 @@ class Statement(Struct, frozen=True):
     operation: RangeRead | WriteItem
 
     def response(self, inner: Response) -> Response:
-        response = {"Items": [inner["Attributes"]] if "Attributes" in inner else inner.get("Items", [])}
+        items = [inner["Attributes"]] if "Attributes" in inner else inner.get("Items", [])
+        response = {"Items": items}
         if "ConsumedCapacity" in inner:
             response["ConsumedCapacity"] = inner["ConsumedCapacity"]
         if "LastEvaluatedKey" in inner:
@@ -54,14 +55,17 @@ class StatementBatch(Struct, frozen=True):
     def response(self, results: Sequence[Response | RequestError]) -> Response:
         responses = []
         for operation, result in zip(self.operations, results, strict=True):
-            entry = {"Error": result.reason()} if isinstance(result, RequestError) else dict(result)
+            entry: Response = {"Error": result.reason()} if isinstance(result, RequestError) else dict(result)
             if "Attributes" in entry:
                 entry["Item"] = entry.pop("Attributes")
-            responses.append(
-                entry if isinstance(operation, RequestError) else {**entry, "TableName": operation.table.name}
-            )
+            if not isinstance(operation, RequestError):
+                entry["TableName"] = operation.table.name
+            responses.append(entry)
         reports = [entry.pop("ConsumedCapacity") for entry in responses if "ConsumedCapacity" in entry]
-        return {"Responses": responses} | ({"ConsumedCapacity": total_capacity(reports)} if reports else {})
+        response: Response = {"Responses": responses}
+        if reports:
+            response["ConsumedCapacity"] = total_capacity(reports)
+        return response
 
 
 def _parse(fields: Fields, *, in_transaction: bool = False) -> ParsedStatement:
@@ -79,23 +83,25 @@ def _parse(fields: Fields, *, in_transaction: bool = False) -> ParsedStatement:
 
 def _equalities(where: Program, keys: tuple[KeyAttribute, ...]) -> tuple[Item, list[Program]]:
     """Returns the values that the condition requires for key attributes, and its other conjuncts."""
-    wanted: dict[Path, KeyAttribute] = {(key.name,): key for key in keys}
-    found: Item = {}
+    keys_by_path: dict[Path, KeyAttribute] = {(key.name,): key for key in keys}
+    equalities: Item = {}
     others = []
     for part in conjuncts(where):
         name, constant = part[:2]
         if name.value:  # The constant comes first.
             name, constant = constant, name
-        key = wanted.get(name.path)
+        key = keys_by_path.get(name.path)
         value = constant.value
-        if len(part) == 3 and part[2].op == "=" and key and value and key.type in value and key.name not in found:
-            found[key.name] = value
+        is_equality = len(part) == 3 and part[2].op == "="  # The program is postfix: two operands and the operator.
+        if is_equality and key and value and key.type in value and key.name not in equalities:
+            equalities[key.name] = value
         else:
             others.append(part)
-    return found, others
+    return equalities, others
 
 
-def _single(statement: ParsedStatement, table: Table, fields: Fields) -> GetItem | WriteItem:
+def _plan_single_item(statement: ParsedStatement, table: Table, fields: Fields) -> GetItem | WriteItem:
+    """Returns the read or write of a statement that addresses exactly one item."""
     if statement.kind == "insert":
         return WriteItem(table, plan_write(table, statement.item, Write("insert", b"")))
     key, others = _equalities(statement.where, key_attributes(table))
@@ -112,7 +118,8 @@ def _single(statement: ParsedStatement, table: Table, fields: Fields) -> GetItem
         others.append((path_step(table.partition[0].name), Step("attribute_exists", 1)))
     condition = join("AND", others)
     if statement.kind == "delete" and condition:  # The deletion of a missing item succeeds whatever the condition is.
-        condition = join("OR", [(path_step(table.partition[0].name), Step("attribute_not_exists", 1)), condition])
+        is_missing = (path_step(table.partition[0].name), Step("attribute_not_exists", 1))
+        condition = join("OR", [is_missing, condition])
     return_old = fields.raw.get("ReturnValuesOnConditionCheckFailure") == "ALL_OLD"
     kind = "check" if statement.kind == "exists" else statement.kind
     write = Write(kind, b"", b"", condition, statement.actions, statement.return_values, return_old)
@@ -121,7 +128,7 @@ def _single(statement: ParsedStatement, table: Table, fields: Fields) -> GetItem
 
 def _plan(fields: Fields, tables: Tables, *, in_transaction: bool = False) -> GetItem | WriteItem:
     statement = _parse(fields, in_transaction=in_transaction)
-    return _single(statement, find_table(tables, statement.table), fields)
+    return _plan_single_item(statement, find_table(tables, statement.table), fields)
 
 
 def execute_statement(fields: Fields, tables: Tables) -> Statement:
@@ -133,12 +140,12 @@ def execute_statement(fields: Fields, tables: Tables) -> Statement:
     statement = _parse(fields)
     table = find_table(tables, statement.table)
     if statement.kind != "select":
-        write = _single(statement, table, fields)
+        write = _plan_single_item(statement, table, fields)
         assert isinstance(write, WriteItem)
         return Statement(replace(write, capacity=capacity))
     index = find_index(table, statement.index, consistent)
     partition = (index or table).partition
-    fixed = _equalities(statement.where, partition)[0]
+    fixed, _ = _equalities(statement.where, partition)
     if len(fixed) == len(partition):
         for key in partition:
             check_key_value(key, fixed[key.name], is_partition=True)
@@ -159,18 +166,22 @@ def execute_statement(fields: Fields, tables: Tables) -> Statement:
         columns=statement.projection,
     )
     read = with_index_projection(read, "")
-    return Statement(read if token is None else _next_page(read, token, fields, is_ordered=bool(statement.order)))
+    if token is not None:
+        read = _next_page(read, token, fields, is_ordered=bool(statement.order))
+    return Statement(read)
 
 
 def _next_page(read: RangeRead, token: str, fields: Fields, *, is_ordered: bool) -> RangeRead:
     try:
-        key = start_position(read, fields.normalizer.item(decode_body(b64decode(token))))
+        last_key = fields.normalizer.item(decode_body(b64decode(token)))
+        key = start_position(read, last_key)
         if is_ordered:
             return resume(read, key)
     except (ValueError, RequestError):
         raise invalid("Invalid NextToken") from None
     # Release 0.4 reads wider ranges, so its tokens can lie between these.
-    return replace(read, ranges=tuple((max(start, key + b"\x00"), end) for start, end in read.ranges))
+    after_key = key + b"\x00"
+    return replace(read, ranges=tuple((max(start, after_key), end) for start, end in read.ranges))
 
 
 def batch_execute_statement(fields: Fields, tables: Tables) -> StatementBatch:
@@ -193,9 +204,9 @@ def execute_transaction(fields: Fields, tables: Tables) -> TransactGet | WriteIt
     entries = fields.children("TransactStatements", 1, TRANSACTION_ACTIONS_MAX, required=True)
     fields.check()
     operations = [_plan(entry, tables, in_transaction=True) for entry in entries]
-    gets = tuple(replace(each, consistent=True) for each in operations if isinstance(each, GetItem))
+    gets = tuple(replace(operation, consistent=True) for operation in operations if isinstance(operation, GetItem))
     if not gets:
-        writes = [each for each in operations if isinstance(each, WriteItem)]
+        writes = [operation for operation in operations if isinstance(operation, WriteItem)]
         return replace(plan_transaction(fields, writes), has_statements=True)
     if len(gets) != len(operations):
         raise invalid("ExecuteTransaction API does not support both read and write operations in the same request.")

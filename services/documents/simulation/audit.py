@@ -15,7 +15,8 @@ async def audit_table(client: TableClient, transfers: Collection[int]) -> None:
     """Checks the table after its clients have stopped. Raises GuaranteeViolation."""
     while True:
         items = await _scan(client, {"ConsistentRead": True})
-        changes = await _read_stream(client, (await _describe(client))["LatestStreamArn"])
+        table = await _describe(client)
+        changes = await _read_stream(client, table["LatestStreamArn"])
         # A write with an unknown outcome can still take effect during the audit.
         if items == await _scan(client, {"ConsistentRead": True}):
             break
@@ -24,7 +25,8 @@ async def audit_table(client: TableClient, transfers: Collection[int]) -> None:
     problem = ""
     for pause_s in CONVERGENCE_PAUSES_S:
         await asyncio.sleep(pause_s)
-        if not (problem := await _compare_index(client)):
+        problem = await _compare_index(client)
+        if not problem:
             return
     raise GuaranteeViolation(problem)
 
@@ -53,7 +55,8 @@ def check_balances(items: list[Document], transfers: Collection[int]) -> None:
         if int(item["balance"]["N"]) != sum(amounts_of(item)):
             raise GuaranteeViolation(f"a balance is not the sum of its amounts: {item}")
     moved = {amount for item in items for amount in amounts_of(item) if abs(amount) in transfers}
-    if partial := sorted(amount for amount in moved if -amount not in moved):
+    partial = sorted(amount for amount in moved if -amount not in moved)
+    if partial:
         raise GuaranteeViolation(f"the transfers {partial} changed only one account")
 
 
@@ -66,12 +69,15 @@ def check_stream(items: list[Document], changes: list[Document]) -> None:
         number = int(change["SequenceNumber"])
         old = change.get("OldImage")
         new = change["NewImage"]
-        if old != replayed.get(account) or amounts_of(new)[:-1] != amounts_of(old) or number <= numbers.get(account, 0):
+        follows_previous = old == replayed.get(account) and number > numbers.get(account, 0)
+        appends_one_amount = amounts_of(new)[:-1] == amounts_of(old)
+        if not (follows_previous and appends_one_amount):
             previous = amounts_of(replayed.get(account))
             raise GuaranteeViolation(f"a stream record does not follow {previous} of {account}: {change}")
         replayed[account] = new
         numbers[account] = number
-    if (final := sorted(replayed.values(), key=_account)) != items:
+    final = sorted(replayed.values(), key=_account)
+    if final != items:
         raise GuaranteeViolation(f"the stream ends with {_balances(final)}, but the table has {_balances(items)}")
 
 
@@ -106,7 +112,9 @@ async def _read_stream(client: TableClient, arn: str) -> list[Document]:
             while iterator:
                 page = await client.call_until_success("GetRecords", {"ShardIterator": iterator})
                 changes += [record["dynamodb"] for record in page["Records"]]
-                iterator = page["Records"] and page.get("NextShardIterator")
+                if not page["Records"]:
+                    break
+                iterator = page.get("NextShardIterator")
         if shards == await _list_shards(client, arn):
             return changes
 

@@ -35,7 +35,7 @@ class Gate:
     kind: type
     effect: Effect
     key: bytes = b""
-    """The highest routing key of the request, once it has arrived."""
+    """The highest routing key of the intercepted request. It is empty until a request arrives."""
     is_open: bool = False
 
 
@@ -55,6 +55,7 @@ class Gates:
 
     @contextmanager
     def closed(self, kind: type, effect: Effect) -> Iterator[Gate]:
+        """Applies `effect` to requests of type `kind`, and opens the gate at the end of the block."""
         gate = self._closed[kind] = Gate(kind, effect)
         try:
             yield gate
@@ -63,6 +64,7 @@ class Gates:
             del self._closed[kind]
 
     def install(self, shards: RangeShards[ItemShard]) -> None:
+        """Replaces `propose` and `query` of one node's shards with wrappers that apply the gates."""
         vars(shards).update(propose=self._wrap(shards.propose), query=self._wrap(shards.query))
 
     def _wrap(self, send: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
@@ -72,9 +74,13 @@ class Gates:
                 await send(keys, request)
 
         async def intercept(keys: bytes | Collection[bytes], request: object, **options: bool) -> Any:
-            key = self.last_keys[type(request)] = keys if isinstance(keys, bytes) else max(keys)
+            key = keys if isinstance(keys, bytes) else max(keys)
+            self.last_keys[type(request)] = key
             gate = self._closed.get(type(request))
-            if gate is None or (gate.key and gate.effect != "drop all"):
+            if gate is None:
+                return await send(keys, request, **options)
+            is_used_up = bool(gate.key) and gate.effect != "drop all"
+            if is_used_up:
                 return await send(keys, request, **options)
             gate.key = key
             if gate.effect == "delay":
@@ -119,8 +125,8 @@ class Script:
         for host in self.cluster.members:
             shards = self.cluster.services[host.name].store.shards
             while all(shard.state.descriptor.low != key for shard in shards.shards):
-                for each in self.cluster.members:
-                    each.spawn(try_split(self.cluster.services[each.name].store.shards), name="split")
+                for member in self.cluster.members:
+                    member.spawn(try_split(self.cluster.services[member.name].store.shards), name="split")
                 await asyncio.sleep(SETTLE_S)
 
 

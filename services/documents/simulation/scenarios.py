@@ -74,22 +74,22 @@ class DocumentsCluster(SimCluster):
 
     async def leader(self) -> SimHost | None:
         """Returns the leader of a random shard."""
-        leaders = [
-            host
-            for host in self.members
-            if host.process is not None and host.name in self.services
-            for shard in self.services[host.name].store.shards.shards
-            if shard.replica.leadership.is_self
-        ]
+        leaders = []
+        for host in self.members:
+            if host.process is None or host.name not in self.services:
+                continue
+            shards = self.services[host.name].store.shards.shards
+            leaders += [host for shard in shards if shard.replica.leadership.is_self]
         return self.world.random.choice(leaders) if leaders else None
 
 
-async def _inject_faults(cluster: DocumentsCluster, more: FaultFactories = ()) -> None:
+async def _inject_faults(cluster: DocumentsCluster, extra_faults: FaultFactories = ()) -> None:
     random = cluster.world.random
     # Tokens and shard iterators expire by wall time, so a step of all clocks would legitimately invalidate them.
-    menu = random.sample([fault for fault in ALL_FAULTS if not isinstance(fault(), ClockStep)], FAULT_KINDS)
+    candidates = [fault for fault in ALL_FAULTS if not isinstance(fault(), ClockStep)]
+    menu = random.sample(candidates, FAULT_KINDS)
     menu += [partial(CrashAtFailpoint, name) for name in random.sample(FAILPOINTS, 2)]
-    menu += more
+    menu += extra_faults
     cluster.shard_faults.is_active = True
     await asyncio.sleep(STEADY_S)
     await inject_faults(cluster, menu, for_s=FAULTS_S, gap_s=1.0, hold_s_max=HOLD_S_MAX)
@@ -120,7 +120,8 @@ async def run_scenario(
     has_moves: bool = False,
 ) -> None:
     """Runs `races` and then the workload under random faults, and audits the table, its index and its stream."""
-    cluster = DocumentsCluster(world, world.random.choice((3, NODES_MAX)) if has_moves else 3, has_moves=has_moves)
+    nodes = world.random.choice((3, NODES_MAX)) if has_moves else 3
+    cluster = DocumentsCluster(world, nodes, has_moves=has_moves)
     workload = AccountsWorkload(histories.new_recorder("accounts", "list-append"), PAUSE_S_MAX, uses_tokens=uses_tokens)
 
     async def prepare(runtime: Runtime) -> None:
@@ -146,7 +147,10 @@ async def run_scenario(
     clients = []
     if has_random_faults:
         clients = [world.host(name).boot(partial(run_client, name)) for name in CLIENTS]
-        await (_inject_faults_during_moves(cluster, cluster.moves) if cluster.moves else _inject_faults(cluster))
+        if cluster.moves:
+            await _inject_faults_during_moves(cluster, cluster.moves)
+        else:
+            await _inject_faults(cluster)
     workload.stopping = True
     cluster.heal()
     async with liveness_deadline(world, RECOVERY_S_MAX, "the document store does not serve requests"):

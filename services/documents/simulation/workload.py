@@ -26,7 +26,7 @@ TRANSACTION_ITEMS_MAX = 100
 
 def amounts_of(item: Document | None) -> list[int]:
     """Returns the amounts of an account, or an empty list if it does not exist."""
-    return [int(each["N"]) for each in item["amounts"]["L"]] if item else []
+    return [int(amount["N"]) for amount in item["amounts"]["L"]] if item else []
 
 
 def _list_value(amounts: list[int]) -> Document:
@@ -86,6 +86,7 @@ class AccountsWorkload:
         self._uses_tokens = uses_tokens
         self._amounts = count(1)
         self._appends = {f"account-{number}": 0 for number in range(ACTIVE_ACCOUNTS)}
+        """The number of attempted appends to each account, including the accounts that have been replaced."""
         self._active = [*self._appends]
 
     async def run_client(self, process: str, client: TableClient) -> None:
@@ -103,8 +104,10 @@ class AccountsWorkload:
                     await self.transfer(process, client, accounts[0], accounts[1], seen)
                 elif choice < 0.6:
                     await self.append(process, client, accounts[0])
+                elif choice < 0.8:
+                    await self.read(process, client, accounts[:1])
                 else:
-                    await self.read(process, client, accounts[: 1 if choice < 0.8 else 4])
+                    await self.read(process, client, accounts[:4])
             await asyncio.sleep(client.random.random() * self._pause_s_max)
 
     async def write_and_read_all(self, process: str, client: TableClient) -> None:
@@ -127,24 +130,27 @@ class AccountsWorkload:
 
     def _choose_accounts(self, client: TableClient) -> list[str]:
         """Returns the active accounts in random order."""
-        for place, account in enumerate(self._active):
+        for slot, account in enumerate(self._active):
             if self._appends[account] >= APPENDS_MAX:
-                self._active[place] = f"account-{len(self._appends)}"
-                self._appends[self._active[place]] = 0
+                replacement = f"account-{len(self._appends)}"
+                self._active[slot] = replacement
+                self._appends[replacement] = 0
         return sorted(self._active, key=lambda _: client.random.random())
 
     async def read(self, process: str, client: TableClient, accounts: list[str]) -> dict[str, list[int]]:
         invocation = self._history.invoke(process, "txn", None, [["r", account, None] for account in accounts])
         try:
             if len(accounts) == 1:
-                found = [await client.call("GetItem", _address(client, accounts[0]) | {"ConsistentRead": True})]
+                responses = [await client.call("GetItem", _address(client, accounts[0]) | {"ConsistentRead": True})]
             else:
                 gets = [{"Get": _address(client, account)} for account in accounts]
-                found = (await client.call("TransactGetItems", {"TransactItems": gets}))["Responses"]
+                responses = (await client.call("TransactGetItems", {"TransactItems": gets}))["Responses"]
         except RequestFailed as error:
             self._history.fail(invocation, error=str(error))
             raise
-        seen = {account: amounts_of(each.get("Item")) for account, each in zip(accounts, found, strict=True)}
+        seen = {
+            account: amounts_of(response.get("Item")) for account, response in zip(accounts, responses, strict=True)
+        }
         self._history.ok(invocation, [["r", account, [*amounts]] for account, amounts in seen.items()])
         return seen
 
@@ -159,8 +165,9 @@ class AccountsWorkload:
         amount = next(self._amounts)
         self.transfers.add(amount)
         appends = {source: -amount, target: amount}
-        actions = [{"Update": _update(client, *each)} for each in appends.items()]
-        actions += [{"ConditionCheck": _condition_check(client, *each)} for each in expected.items()]
+        actions = [{"Update": _update(client, account, change)} for account, change in appends.items()]
+        for account, amounts in expected.items():
+            actions.append({"ConditionCheck": _condition_check(client, account, amounts)})
         request: Document = {"TransactItems": actions}
         if self._uses_tokens:
             request["ClientRequestToken"] = client.random.bytes(16).hex()
@@ -179,12 +186,13 @@ class AccountsWorkload:
         """Sends and records a write. If it has a token, it is repeated while its outcome is unknown."""
         for account in appends:
             self._appends[account] = self._appends.get(account, 0) + 1
-        steps: list[Any] = [["append", *each] for each in appends.items()]
+        steps: list[Any] = [["append", account, amount] for account, amount in appends.items()]
         invoked = steps + [["r", account, None] for account in reads]
-        completed = steps + [["r", *each] for each in reads.items()]
+        completed = steps + [["r", account, amounts] for account, amounts in reads.items()]
         invocation = self._history.invoke(process, "txn", None, invoked)
-        is_unknown = False
-        for remaining in reversed(range(TOKEN_ATTEMPTS_MAX if "ClientRequestToken" in request else 1)):
+        is_unknown = False  # After one indefinite failure, a later rejection does not prove that the write failed.
+        attempts = TOKEN_ATTEMPTS_MAX if "ClientRequestToken" in request else 1
+        for remaining in reversed(range(attempts)):
             try:
                 await client.call(action, request)
                 break

@@ -33,6 +33,7 @@ class Stream(Struct, frozen=True):
     table: Table
     created_ms: int
     closed_ms: int = 0
+    """The time at which the stream was closed, or 0 while it is open."""
     earlier_splits: dict[int, int] = {}
     """The log index of each Raft group's last split before the stream began. It has no records up to that index."""
     has_unique_numbers: bool = False
@@ -40,6 +41,7 @@ class Stream(Struct, frozen=True):
 
 
 def _ids(table: Table) -> list[bytes]:
+    """Returns the IDs of a table and its global indexes."""
     return [table.id, *(index.id for index in table.indexes if not index.is_local)]
 
 
@@ -60,9 +62,8 @@ class Catalog(Struct):
     """The resource policies, which have no effect, by table name. They are too large to accompany every write."""
 
     def summary(self) -> CatalogSummary:
-        return CatalogSummary(
-            self.serial, tuple(sorted(each for table in self.tables.values() for each in _ids(table)))
-        )
+        ids = [identifier for table in self.tables.values() for identifier in _ids(table)]
+        return CatalogSummary(self.serial, tuple(sorted(ids)))
 
     def require_unpaused(self, now_ms: int) -> None:
         if any(now_ms < until_ms for until_ms in self.pauses.values()):
@@ -81,11 +82,14 @@ class Catalog(Struct):
         is_open = table.stream_view and table.status != "DELETING"
         stream = self.streams.get(key)
         old = self.tables.get(table.name)
-        new_ids = [each for each in _ids(table) if old is None or each not in _ids(old)]
-        numbered = {each: with_serial(each, serial) for serial, each in enumerate(new_ids, self.serial + 1)}
+        new_ids = [identifier for identifier in _ids(table) if old is None or identifier not in _ids(old)]
+        numbered = {}
+        for serial, identifier in enumerate(new_ids, self.serial + 1):
+            numbered[identifier] = with_serial(identifier, serial)
         indexes = tuple(replace(index, id=numbered.get(index.id, index.id)) for index in table.indexes)
         table = replace(table, id=numbered.get(table.id, table.id), indexes=indexes)
-        if is_open and (old is None or not old.stream_view):
+        had_stream = old is not None and old.stream_view
+        if is_open and not had_stream:
             if stream is not None or len(self.streams) >= STREAMS_MAX:
                 raise CommandRefused("LimitExceededException", "Too many streams were created recently")
             splits = origin.earlier_splits if origin else None
@@ -94,7 +98,8 @@ class Catalog(Struct):
         elif not is_open and stream is not None and not stream.closed_ms:
             self.streams[key] = replace(stream, closed_ms=max(1, now_ms))
         self.serial += len(new_ids)
-        table = self.tables[table.name] = replace(table, version=table.version + 1)
+        table = replace(table, version=table.version + 1)
+        self.tables[table.name] = table
         return table
 
     def begin_change(self, table: Table, now_ms: int, origin: "AlterTable | None" = None) -> Table:
@@ -208,13 +213,14 @@ class CompleteChange(Command[Catalog, None], tag="CompleteTableChange"):
         if table.version == done.version:
             state.pending.remove(table.name)
         completed = {(index.id, index.status) for index in done.indexes}
-        indexes = tuple(
-            replace(index, status="ACTIVE") if (index.id, index.status) in completed else index
-            for index in table.indexes
-            if index.status != "DELETING" or (index.id, index.status) not in completed
-        )
-        if indexes != table.indexes:
-            state.tables[table.name] = replace(table, indexes=indexes, version=table.version + 1)
+        indexes = []
+        for index in table.indexes:
+            if (index.id, index.status) not in completed:
+                indexes.append(index)
+            elif index.status != "DELETING":
+                indexes.append(replace(index, status="ACTIVE"))
+        if tuple(indexes) != table.indexes:
+            state.tables[table.name] = replace(table, indexes=tuple(indexes), version=table.version + 1)
 
 
 class DeleteStreams(Command[Catalog, None], tag="DeleteStreams"):
@@ -223,7 +229,9 @@ class DeleteStreams(Command[Catalog, None], tag="DeleteStreams"):
     before_ms: int
 
     def apply(self, state: Catalog) -> None:
-        state.streams = {key: each for key, each in state.streams.items() if not 0 < each.closed_ms < self.before_ms}
+        state.streams = {
+            key: stream for key, stream in state.streams.items() if not 0 < stream.closed_ms < self.before_ms
+        }
 
 
 class PauseCatalog(Command[Catalog, bool], tag="PauseCatalog"):

@@ -41,12 +41,13 @@ class ForgetDroppedTables(Command[ItemShard, None], tag="ForgetDroppedTables"):
         if self.summary.serial < state.summary.serial:
             return
         # A late command can have the same serial number and still list an ID that has been forgotten since.
-        ids = tuple(each for each in self.summary.ids if not state.summary.is_dropped(each))
+        ids = tuple(identifier for identifier in self.summary.ids if not state.summary.is_dropped(identifier))
         state.summary = CatalogSummary(self.summary.serial, ids)
         state.store(records.SUMMARY, state.summary)
         for key in state.obsolete_keys(state.summary):
             state.delete(key)
-            state.tables.pop(key[1 : 1 + ID_BYTES], None)
+            identifier = key[1 : 1 + ID_BYTES]  # The first byte is the record type.
+            state.tables.pop(identifier, None)
 
 
 class Backfill(Command[ItemShard, bytes | None], tag="BackfillIndex"):
@@ -66,7 +67,7 @@ class Backfill(Command[ItemShard, bytes | None], tag="BackfillIndex"):
         items = state.scan(records.ITEM + self.start, records.ITEM + prefix_end(self.table.id))
         for count, (key, stored) in enumerate(items):
             if count >= BACKFILL_ITEMS_MAX or size >= BACKFILL_BYTES_MAX:
-                return key[1:]
+                return key.removeprefix(records.ITEM)
             size += len(stored)
             if (entry := index_entry(self.table, index, decode_image(stored))) is not None:
                 state.enqueue_index_change(*entry)
@@ -148,7 +149,8 @@ class TrimStream(Command[ItemShard, None], tag="TrimStream"):
     position: int
 
     def apply(self, state: ItemShard) -> None:
-        if self.position > (state.load(records.TRIMMED + self.stream, int) or 0):
+        trimmed = state.load(records.TRIMMED + self.stream, int) or 0
+        if self.position > trimmed:
             prefix = records.CHANGE + self.stream
             state.delete_range(prefix, position_key(prefix, self.position + 1))
             state.store(records.TRIMMED + self.stream, self.position)
@@ -194,7 +196,8 @@ class RecoverShard(Command[ItemShard, None], tag="RecoverShard"):
 
     def apply(self, state: ItemShard) -> None:
         state.delete_prefix(records.WATERMARK)
-        for identifier in [each for each, table in state.tables.items() if table is None]:
+        dropped = [identifier for identifier, table in state.tables.items() if table is None]
+        for identifier in dropped:
             del state.tables[identifier]
             state.delete(records.DEFINITION + identifier)
             for key, _ in state.scan_prefix(records.COUNTER + identifier):

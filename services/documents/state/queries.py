@@ -64,8 +64,10 @@ class Rows(Struct, frozen=True):
         return self.items.get(key)
 
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        found = self.rows[bisect_left(self.rows, (low,)) : bisect_left(self.rows, (high,))]
-        return reversed(found) if reverse else iter(found)
+        first = bisect_left(self.rows, (low,))
+        end = bisect_left(self.rows, (high,))
+        rows = self.rows[first:end]
+        return reversed(rows) if reverse else iter(rows)
 
 
 class ReadRows(Query[ItemShard, Rows | None], tag="ReadRows"):
@@ -98,6 +100,7 @@ class ReadRows(Query[ItemShard, Rows | None], tag="ReadRows"):
                 items[item_key] = state.get(item_key)
                 size += len(items[item_key] or b"")
             if len(rows) >= rows_max or size >= ROWS_BYTES_MAX:
+                # The result is partial, so its range must end at the last row that was read.
                 last = key[len(space) :]
                 if self.reverse:
                     start = last
@@ -113,20 +116,24 @@ class ShardProgress(Struct, frozen=True):
 
     descriptor: ShardDescriptor
     index: int
+    """The shard's applied log index."""
     locks: dict[bytes, Transaction]
     undelivered: int | None
-    """The position of the oldest index change in the outbox."""
+    """The position of the oldest index change in the outbox, or None if the outbox is empty."""
 
     def has_delivered(self, log_index: int) -> bool:
         """Returns whether the shard has applied all commands up to `log_index`, and delivered their index changes."""
-        return self.index >= log_index and (
-            self.undelivered is None or self.undelivered >= first_position(log_index + 1)
-        )
+        if self.index < log_index:
+            return False
+        return self.undelivered is None or self.undelivered >= first_position(log_index + 1)
 
     @property
     def index_lag(self) -> int:
         """The number of log entries from the oldest undelivered index change on, or 0 if there is none."""
-        return 0 if self.undelivered is None else self.index + 1 - (self.undelivered >> records.ORDINAL_BITS)
+        if self.undelivered is None:
+            return 0
+        oldest_log_index = self.undelivered >> records.ORDINAL_BITS
+        return self.index + 1 - oldest_log_index
 
 
 class ReadProgress(Query[ItemShard, ShardProgress], tag="ReadProgress"):

@@ -46,7 +46,9 @@ class ItemShard(RangeState):
         self.locks = {key[1:]: decode_record(value, Lock).transaction for key, value in self.scan_prefix(records.LOCK)}
         """The transaction that holds each locked key."""
         self._versions = array("Q", [self.index]) * VERSION_BUCKETS
+        """The version of each bucket of item keys. See `version`."""
         self._position = 0
+        """The last position that the current command has used for an index change or a stream record."""
         self.on_index_change: Callable[[], None] = lambda: None
         """A callback that wakes the task that delivers index changes. It must not change the state."""
         self.recent_writes: RecentWrites | None = None
@@ -75,13 +77,14 @@ class ItemShard(RangeState):
         return self.scan(prefix, prefix_end(prefix))
 
     def is_dropped(self, identifier: bytes) -> bool:
-        return self.tables[identifier] is None if identifier in self.tables else self.summary.is_dropped(identifier)
+        if identifier in self.tables:
+            return self.tables[identifier] is None
+        return self.summary.is_dropped(identifier)
 
     def obsolete_keys(self, summary: CatalogSummary) -> list[bytes]:
         """Returns the keys of the definitions, tombstones and counters of the IDs that `summary` shows as dropped."""
-        keys = [records.DEFINITION + each for each in self.tables] + [
-            key for key, _ in self.scan_prefix(records.COUNTER)
-        ]
+        keys = [records.DEFINITION + identifier for identifier in self.tables]
+        keys += [key for key, _ in self.scan_prefix(records.COUNTER)]
         return [key for key in keys if summary.is_dropped(key[1 : 1 + ID_BYTES])]
 
     def version(self, key: bytes) -> int:
@@ -93,11 +96,13 @@ class ItemShard(RangeState):
         decision = self.load(records.DECISION + transaction.home, records.Decision)
         if decision is not None and decision.transaction.id == transaction.id:
             return True
-        return None if self.get(records.DECISION + transaction.home + transaction.id) is None else False
+        is_aborted = self.get(records.DECISION + transaction.home + transaction.id) is not None
+        return False if is_aborted else None
 
     def undelivered(self) -> Iterator[IndexChange]:
         """Yields the index changes in the outbox, oldest first."""
-        start = position_key(records.OUTBOX, (self.load(records.DELIVERED, int) or 0) + 1)
+        delivered = self.load(records.DELIVERED, int) or 0
+        start = position_key(records.OUTBOX, delivered + 1)
         return (decode_record(value, IndexChange) for _, value in self.scan(start, prefix_end(records.OUTBOX)))
 
     def pauses(self) -> dict[bytes, int]:
@@ -122,9 +127,11 @@ class ItemShard(RangeState):
         return False
 
     def needs_definition(self, table: Table) -> bool:
-        """Returns whether the definition is newer than the shard's. A dropped table never returns."""
-        known = self.tables.get(table.id)
-        return not self.is_dropped(table.id) if known is None else known.version < table.version
+        """Returns whether the definition is newer than the shard's. A dropped table is never installed again."""
+        installed = self.tables.get(table.id)
+        if installed is None:
+            return not self.is_dropped(table.id)
+        return installed.version < table.version
 
     def install(self, table: Table) -> None:
         if self.needs_definition(table):
@@ -170,7 +177,8 @@ class ItemShard(RangeState):
         if table.indexes:
             self._update_indexes(table, old, new)
         if table.stream_view:
-            self.store(position_key(records.CHANGE + records.stream_id(table), self._next_position()), change)
+            stream_prefix = records.CHANGE + records.stream_id(table)
+            self.store(position_key(stream_prefix, self._next_position()), change)
 
     def _update_indexes(self, table: Table, old: bytes | None, new: bytes | None) -> None:
         before = decode_image(old)

@@ -57,20 +57,24 @@ def _evaluate(state: ItemShard, write: Write, old: bytes | None) -> Outcome:
     if (blocker := find_blocker(state, write.key)) is not None:
         return Outcome(blocker=blocker)
     new = evaluate(write, table, old)
-    return (
-        Outcome(rejection=(new.code, new.message, new.fields)) if isinstance(new, RequestError) else Outcome(old, new)
-    )
+    if isinstance(new, RequestError):
+        return Outcome(rejection=(new.code, new.message, new.fields))
+    return Outcome(old, new)
 
 
 def _cost_us(write: Write, old: bytes | None) -> int:
     """Returns the estimated time to evaluate a write."""
     steps = len(write.condition) + sum(1 + len(action.operand) for action in write.actions)
-    copied_bytes = min(sum(map(count_copies, write.actions)) * len(old or b""), ITEM_BYTES_MAX)
-    return evaluation_cost_us(steps, len(old or b"")) + copied_bytes // 8 if steps else 1
+    if not steps:
+        return 1
+    item_bytes = len(old or b"")
+    copies = sum(map(count_copies, write.actions))
+    copied_bytes = min(copies * item_bytes, ITEM_BYTES_MAX)
+    return evaluation_cost_us(steps, item_bytes) + copied_bytes // 8
 
 
-def _is_plain_put(each: NumberedWrite) -> bool:
-    return each.write.kind == "put" and not each.write.condition and not each.returns_images
+def _is_plain_put(numbered: NumberedWrite) -> bool:
+    return numbered.write.kind == "put" and not numbered.write.condition and not numbered.returns_images
 
 
 def is_success(outcome: Outcome) -> bool:
@@ -95,28 +99,32 @@ class WriteBatch(Command[ItemShard, dict[int, Outcome]], tag="WriteBatch"):
             return receipt.outcomes
         for definition in self.definitions:
             state.install(definition)
-        state.request_keys += [each.write.key[:ROUTING_BYTES] for each in self.writes]
+        state.request_keys += [numbered.write.key[:ROUTING_BYTES] for numbered in self.writes]
         outcomes = {}
         image_bytes = 0
-        for each in self.writes:
+        for numbered in self.writes:
             if image_bytes >= IMAGE_BYTES_MAX:
-                outcomes[each.number] = Outcome(is_deferred=True)
+                outcomes[numbered.number] = Outcome(is_deferred=True)
                 continue
-            key = each.write.key
+            key = numbered.write.key
             old = state.get(records.ITEM + key)
             table = state.tables.get(key[:ID_BYTES])
-            if table is not None and _is_plain_put(each) and find_blocker(state, key) is None:
-                image_bytes += len(old or b"") + len(each.write.item)
-                state.write_item(table, key, Change(self.time_ms, old, each.write.item))
+            if table is not None and _is_plain_put(numbered) and find_blocker(state, key) is None:
+                # Fast path: an unconditional put needs no evaluation and no outcome.
+                image_bytes += len(old or b"") + len(numbered.write.item)
+                state.write_item(table, key, Change(self.time_ms, old, numbered.write.item))
                 continue
-            outcome = _evaluate(state, each.write, old)
+            outcome = _evaluate(state, numbered.write, old)
             image_bytes += len(old or b"") + len(outcome.new or b"")
             if table is None or not is_success(outcome):
-                outcomes[each.number] = outcome
-            elif not each.is_expiry or table.ttl_attribute == each.write.condition[0].path[0]:
-                state.write_item(table, key, Change(self.time_ms, outcome.old, outcome.new, each.is_expiry))
-                if each.returns_images:
-                    outcomes[each.number] = outcome
+                outcomes[numbered.number] = outcome
+                continue
+            # An expiry's condition starts with the TTL attribute, which may have changed since it was proposed.
+            if numbered.is_expiry and table.ttl_attribute != numbered.write.condition[0].path[0]:
+                continue
+            state.write_item(table, key, Change(self.time_ms, outcome.old, outcome.new, numbered.is_expiry))
+            if numbered.returns_images:
+                outcomes[numbered.number] = outcome
         state.store(records.RECEIPT + self.writer, Receipt(self.sequence, self.time_ms, outcomes))
         return outcomes
 
@@ -131,24 +139,25 @@ class Prepare(Command[ItemShard, dict[int, Outcome]], tag="PrepareTransaction"):
     def apply(self, state: ItemShard) -> Steps[dict[int, Outcome]]:
         for table in self.definitions:
             state.install(table)
-        state.request_keys += [each.write.key[:ROUTING_BYTES] for each in self.writes]
-        outcomes = {each.number: SUCCESS for each in self.writes}
+        state.request_keys += [numbered.write.key[:ROUTING_BYTES] for numbered in self.writes]
+        outcomes = {numbered.number: SUCCESS for numbered in self.writes}
         values = 0
         yielder = CooperativeYielder()
-        for each in self.writes:
-            old = state.get(records.ITEM + each.write.key)
-            outcome = outcomes[each.number] = _evaluate(state, each.write, old)
+        for numbered in self.writes:
+            old = state.get(records.ITEM + numbered.write.key)
+            outcome = _evaluate(state, numbered.write, old)
+            outcomes[numbered.number] = outcome
             values += count_values(old) + count_values(outcome.new)
             if values > TRANSACTION_VALUES_MAX:
                 message = f"The items of the transaction contain more than {TRANSACTION_VALUES_MAX} values"
-                outcomes[each.number] = Outcome(rejection=("ValidationException", message, {}))
+                outcomes[numbered.number] = Outcome(rejection=("ValidationException", message, {}))
                 break
             # No item or lock has changed yet, so reads may run between the evaluations.
-            if yielder.should_yield(_cost_us(each.write, old)):
+            if yielder.should_yield(_cost_us(numbered.write, old)):
                 yield
         if all(map(is_success, outcomes.values())):
-            for each in self.writes:
-                state.lock(each.write.key, Lock(self.transaction, outcomes[each.number].new))
+            for numbered in self.writes:
+                state.lock(numbered.write.key, Lock(self.transaction, outcomes[numbered.number].new))
         return outcomes
 
 
@@ -216,5 +225,8 @@ class Finish(Command[ItemShard, None], tag="FinishTransaction"):
             if lock is None or lock.transaction.id != self.transaction_id:
                 continue
             state.unlock(key)
-            if self.commit and (table := state.tables.get(key[:ID_BYTES])) is not None:
+            if not self.commit:
+                continue
+            table = state.tables.get(key[:ID_BYTES])
+            if table is not None:
                 state.write_item(table, key, Change(self.time_ms, state.get(records.ITEM + key), lock.new))

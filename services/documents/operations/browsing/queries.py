@@ -48,8 +48,8 @@ def _key_conditions(asked: ListItems, index: Index) -> tuple[list[str], list[dic
     """Returns the conditions of a query, and the values of their parameters."""
     if len(asked.partition) != len(index.partition_key) or not all(asked.partition):
         raise HttpError(400, "a query needs a value for each attribute of the partition key")
-    conditions = [f"{_quote(each.name)} = ?" for each in index.partition_key]
-    values = [{each.type: text} for each, text in zip(index.partition_key, asked.partition, strict=True)]
+    conditions = [f"{_quote(attribute.name)} = ?" for attribute in index.partition_key]
+    values = [{attribute.type: text} for attribute, text in zip(index.partition_key, asked.partition, strict=True)]
     if asked.sort and index.sort_key:
         name = _quote(index.sort_key[0].name)
         kind = index.sort_key[0].type
@@ -71,13 +71,16 @@ def _select(asked: ListItems, index: Index) -> dict[str, object]:
     if asked.filter.strip():
         # The line break ends a comment. The last term is always true; it prevents `((...))`, which DynamoDB rejects.
         conditions.append(f"({asked.filter}\nAND {_quote(index.key_names[0])} IS NOT MISSING)")
-    statement = "SELECT * FROM " + ".".join(map(_quote, filter(None, (asked.table, asked.index))))  # noqa: S608 - quoted
+    source = ".".join(_quote(name) for name in (asked.table, asked.index) if name)
+    statement = f"SELECT * FROM {source}"  # noqa: S608 - quoted
     if conditions:
         statement += " WHERE " + " AND ".join(conditions)
     if asked.is_descending and index.sort_key:
         statement += f" ORDER BY {_quote(index.sort_key[0].name)} DESC"
     fields: dict[str, object] = {"Statement": statement, "ConsistentRead": index.kind != "global index"}
-    return fields | ({"Parameters": values} if values else {})
+    if values:
+        fields["Parameters"] = values
+    return fields
 
 
 def item_id(item: dict[str, Any], table: Index) -> str:
@@ -87,34 +90,38 @@ def item_id(item: dict[str, Any], table: Index) -> str:
 
 def _item_rows(items: list[dict[str, Any]], table: Index, index: Index) -> list[_ItemRow]:
     names = dict.fromkeys(index.key_names + table.key_names)
-    return [
-        _ItemRow(item_id(item, table), [shorten(format_value(item[name])) for name in names], summarize(item, names))
-        for item in items
-    ]
+    rows = []
+    for item in items:
+        row_id = item_id(item, table)
+        keys = [shorten(format_value(item[name])) for name in names]
+        rows.append(_ItemRow(row_id, keys, summarize(item, names)))
+    return rows
 
 
 async def list_items(context: CallContext, asked: ListItems) -> ListPage[_ItemRow]:
     """Returns matching items. A response with too many is requested again, because a token cannot point into it."""
     client = DynamoDb(context)
     indexes = await read_indexes(client, asked.table)
-    if (index := next((each for each in indexes if each.name == asked.index), None)) is None:
+    index = next((candidate for candidate in indexes if candidate.name == asked.index), None)
+    if index is None:
         raise HttpError(404, "the index does not exist")
     fields = _select(asked, index)
     token = asked.cursor
-    count = asked.limit
+    scan_limit = asked.limit
     rows = list[_ItemRow]()
     scanned = 0
     end_s = time.monotonic() + SEARCH_S
     while True:
-        page = await client.request("ExecuteStatement", **fields, Limit=count, **{"NextToken": token} if token else {})
+        continuation = {"NextToken": token} if token else {}
+        page = await client.request("ExecuteStatement", **fields, Limit=scan_limit, **continuation)
         items = page["Items"]
         room = asked.limit - len(rows)
         if len(items) > room:
-            count = max(room, count * room // len(items))
+            scan_limit = max(room, scan_limit * room // len(items))
             continue
         rows += await asyncio.to_thread(_item_rows, items, indexes[0], index)
         token = page.get("NextToken", "")
-        scanned = scanned + count
+        scanned += scan_limit
         if not token or len(rows) == asked.limit or time.monotonic() > end_s:
             return ListPage(rows, token, scanned)
-        count = min(4 * count, SCANNED_ITEMS)
+        scan_limit = min(4 * scan_limit, SCANNED_ITEMS)

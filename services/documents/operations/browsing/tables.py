@@ -30,7 +30,7 @@ class KeyAttribute(Struct):
 
 
 class Index(Struct):
-    """A table, whose name is then empty, or one of its indexes. A compound index has several attributes in a key."""
+    """A table or one of its indexes. `name` is empty for the table. A compound index has several attributes per key."""
 
     name: str
     kind: str
@@ -42,20 +42,22 @@ class Index(Struct):
 
     @property
     def key_names(self) -> list[str]:
-        return [each.name for each in (*self.partition_key, *self.sort_key)]
+        return [attribute.name for attribute in (*self.partition_key, *self.sort_key)]
 
 
 async def list_tables(context: CallContext, asked: ListTables) -> ListPage[object]:
     """Returns the tables that the caller may read, as the administration API describes them."""
     tables = (await context.api.request("/v1/documents/tables"))["tables"]
-    found = [each for each in tables if asked.contains in each["name"] and each["name"] >= asked.cursor]
-    return ListPage(found[: asked.limit], found[asked.limit]["name"] if found[asked.limit :] else "")
+    matches = [table for table in tables if asked.contains in table["name"] and table["name"] >= asked.cursor]
+    next_cursor = matches[asked.limit]["name"] if len(matches) > asked.limit else ""
+    return ListPage(matches[: asked.limit], next_cursor)
 
 
 def _parse_index(description: Any, kind: str, types: dict[str, str]) -> Index:
     keys: dict[str, list[KeyAttribute]] = {"HASH": [], "RANGE": []}
-    for each in description["KeySchema"]:
-        keys[each["KeyType"]].append(KeyAttribute(each["AttributeName"], types[each["AttributeName"]]))
+    for element in description["KeySchema"]:
+        name = element["AttributeName"]
+        keys[element["KeyType"]].append(KeyAttribute(name, types[name]))
     projection = description.get("Projection", {"ProjectionType": "ALL"})
     return Index(
         name=description.get("IndexName", ""),
@@ -74,8 +76,8 @@ async def read_indexes(client: DynamoDb, table: str) -> list[Index]:
     types = {each["AttributeName"]: each["AttributeType"] for each in description["AttributeDefinitions"]}
     return [
         _parse_index(description, "table", types),
-        *(_parse_index(each, "local index", types) for each in description.get("LocalSecondaryIndexes", ())),
-        *(_parse_index(each, "global index", types) for each in description.get("GlobalSecondaryIndexes", ())),
+        *(_parse_index(index, "local index", types) for index in description.get("LocalSecondaryIndexes", ())),
+        *(_parse_index(index, "global index", types) for index in description.get("GlobalSecondaryIndexes", ())),
     ]
 
 
