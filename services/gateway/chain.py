@@ -60,12 +60,14 @@ class RouteChain:
         self.handler = handler
         self.filters = filters
         self.watching = watching
-        self.endings: list[tuple[int, Callable[[Exchange, int], None]]] = [
-            (at, each.on_request_end)
-            for at, each in enumerate(filters)
-            if type(each).on_request_end is not Filter.on_request_end
-        ]
-        self.endings += [(len(filters) - 1, each.on_request_end) for each in watching]
+        self.endings: list[tuple[int, Callable[[Exchange, int], None]]] = []
+        """The callbacks for the end of a request, each with the index of the filter that must have admitted it."""
+        for position, request_filter in enumerate(filters):
+            has_callback = type(request_filter).on_request_end is not Filter.on_request_end
+            if has_callback:
+                self.endings.append((position, request_filter.on_request_end))
+        last_position = len(filters) - 1
+        self.endings += [(last_position, observer.on_request_end) for observer in watching]
         self.path = route.path
         self.retries = route.retries
         self.upstream_names: Sequence[str] = [name for setting, name in route.upstreams() if setting != "mirror"]
@@ -95,7 +97,8 @@ def build_route_chains(
     auths = [route.auth for route in file.routes if route.auth is not None]
     context.trust.update(file.issuers, takes_api_keys=any(auth.api_keys for auth in auths))
     context.trust.update_logins(file.logins, context.random)
-    claims = HeaderEdits(remove=tuple(sorted({header for auth in auths for header in auth.headers})))
+    claim_headers = {header for auth in auths for header in auth.headers}
+    claims = HeaderEdits(remove=tuple(sorted(claim_headers)))
     return [_make_chain(route, file, upstreams, context, apis, claims) for route in file.routes]
 
 
@@ -111,8 +114,47 @@ def _make_chain(
 
     Each stage costs time, so it is added only if the route configures it.
     """
+    filters, stripping = _make_filters(route, file, context, claims)
+    watching: list[ObservingHandler] = []
+    wrappers: list[HandlerWrapper] = []
+    if route.cache is not None:
+        # First, so that a hit skips all other handlers. The name separates routes that serve the same URL differently.
+        edits_hash = xxh3_64_hexdigest(repr(route.request_headers).encode())
+        cache_name = f"{route.upstream}{route.rewrite}#{edits_hash}"
+        wrappers.append(partial(CacheHandler, cache_name, route.cache, context.replies, context.clock, watching))
+    if route.compression is not None:
+        # After the cache, so that the cache stores compressed responses.
+        wrappers.append(partial(CompressionHandler, route.compression))
+    if route.upstream and route.mirror is not None:
+        # Before the split, so that requests to all of the route's upstreams are mirrored.
+        mirrored = _wrap_handler(stripping[route.mirror.upstream], upstreams[route.mirror.upstream], watching)
+        wrappers.append(partial(MirrorHandler, route.mirror.share, mirrored, context.random))
+    upstream_handlers: dict[str, Handler] = {}
+    for setting, name in route.upstreams():
+        if setting == "mirror":
+            continue
+        upstream = upstreams[name]
+        stages = stripping[name] + _upstream_wrappers(route, name, upstream, context, apis)
+        # `attempt_ms` measures server time only, so its timer starts last.
+        innermost = AttemptTimeoutHandler(upstream) if route.retries.attempt_ms else upstream
+        upstream_handlers[name] = _wrap_handler(stages, innermost, watching)
+    if route.split is not None and route.upstream:
+        handler: Handler = SplitHandler(route.split, route.upstream, upstream_handlers, context.random)
+    elif route.upstream:
+        handler = upstream_handlers[route.upstream]
+    elif route.answer is not None:
+        handler = FixedResponseHandler(route.answer)
+    else:
+        handler = DocsHandler()
+    speaks_json = bool(route.upstream) and has_json_api(file.upstreams[route.upstream])
+    return RouteChain(route, _wrap_handler(wrappers, handler, watching), filters, watching, speaks_json=speaks_json)
+
+
+def _make_filters(
+    route: Route, file: RouteFile, context: ChainContext, claims: HeaderEdits
+) -> tuple[list[Filter], dict[str, list[HandlerWrapper]]]:
+    """Returns a route's filters in order, and for each upstream the wrappers that strip the cluster's credentials."""
     clock = context.clock
-    random = context.random
     filters: list[Filter] = []
     if route.cors is not None:
         # First: pages can read rejections only with CORS headers, and preflights carry no credentials.
@@ -124,9 +166,10 @@ def _make_chain(
         # Before `auth`, which sets these headers. Upstreams trust them, so they are stripped on every route.
         filters.append(HeaderFilter(claims, HeaderEdits()))
     limits = [(options, context.limiters.get_or_create(route.match_criteria, options)) for options in route.rate_limits]
-    if unnamed := [each for each in limits if each[0].by != "principal"]:
+    anonymous_limits = [(options, limiter) for options, limiter in limits if options.by != "principal"]
+    if anonymous_limits:
         # Before `auth`, so that attempts to guess tokens and keys are limited too.
-        filters.append(RateLimitFilter(unnamed, clock))
+        filters.append(RateLimitFilter(anonymous_limits, clock))
     if route.auth is not None:
         if route.auth.cookie or route.auth.query:
             # Moves the token to the header that the next filter reads.
@@ -135,9 +178,10 @@ def _make_chain(
             filters.append(context.trust.create_login_filter(route.auth, route.cors))
         else:
             filters.append(context.trust.create_filter(route.auth, route.cors))
-    if named := [each for each in limits if each[0].by == "principal"]:
+    principal_limits = [(options, limiter) for options, limiter in limits if options.by == "principal"]
+    if principal_limits:
         # After `auth`, which identifies the principal.
-        filters.append(RateLimitFilter(named, clock))
+        filters.append(RateLimitFilter(principal_limits, clock))
     if route.in_flight is not None:
         # After the filters that reject requests, so that rejected requests are not counted as in flight.
         filters.append(InFlightFilter(route.in_flight))
@@ -159,62 +203,42 @@ def _make_chain(
     if route.maps_paths:
         # After `reply_headers`, whose edits to the response must be applied last.
         balancings = [file.upstreams[name].balancing for _, name in route.upstreams()]
-        own = {each.cookie for each in balancings if each.method == "sticky"}
-        own |= {route.split.cookie} if route.split is not None else set()
-        filters.append(PathRewriteFilter(route.path, route.rewrite, own - {""}))
+        gateway_cookies = {balancing.cookie for balancing in balancings if balancing.method == "sticky"}
+        if route.split is not None:
+            gateway_cookies.add(route.split.cookie)
+        filters.append(PathRewriteFilter(route.path, route.rewrite, gateway_cookies - {""}))
     if route.upstream and route.deadline_ms:
         # After all filters that can delay a request: the deadline covers server time. A header forwards the remainder.
         filters.append(DeadlineFilter(route.deadline_ms / 1000, clock))
     if route.upstream and route.faults is not None:
         # Injected faults simulate slow or failing servers, so they count against the deadline.
-        filters.append(FaultFilter(route.faults, random))
+        filters.append(FaultFilter(route.faults, context.random))
+    return filters, stripping
 
-    watching: list[ObservingHandler] = []
-    first: list[HandlerWrapper] = []
-    if route.cache is not None:
-        # First, so that a hit skips all other handlers. The name separates routes that serve the same URL differently.
-        name = f"{route.upstream}{route.rewrite}#{xxh3_64_hexdigest(repr(route.request_headers).encode())}"
-        first.append(partial(CacheHandler, name, route.cache, context.replies, clock, watching))
-    if route.compression is not None:
-        # After the cache, so that the cache stores compressed responses.
-        first.append(partial(CompressionHandler, route.compression))
-    if route.upstream and route.mirror is not None:
-        # Before the split, so that requests to all of the route's upstreams are mirrored.
-        mirrored = _wrap_handler(stripping[route.mirror.upstream], upstreams[route.mirror.upstream], watching)
-        first.append(partial(MirrorHandler, route.mirror.share, mirrored, random))
-    sides: dict[str, Handler] = {}
-    for name in [name for key, name in route.upstreams() if key != "mirror"]:
-        upstream = upstreams[name]
-        before = list(stripping[name])
-        if find_port_api(upstream.spec):
-            # Before all stages that generate errors, which it renders for SDKs.
-            before.append(partial(AwsPortHandler, route, upstream, context.aws))
-        if upstream.spec.held_bytes_max:
-            # Before all stages that wait for a server or measure its latency.
-            before.append(partial(BodyBufferingHandler, upstream.spec.held_bytes_max))
-        if upstream.breaker is not None:
-            # Before the queue, so that no request waits for a failing upstream.
-            before.append(partial(BreakerFilter, name, upstream.breaker, clock, upstream.expects_faults))
-        if upstream.queue is not None:
-            before.append(partial(BulkheadHandler, upstream.queue, route.queue_weight))
-        if route.hedge_share:
-            # After the queue, so that a request and its hedge share a slot. Before gRPC transcoding, which turns every
-            # request into a POST and hides which ones are safe to send twice.
-            before.append(partial(HedgingHandler, route.hedge_share, upstream))
-        if name in apis:
-            before.append(partial(JsonTranscoder, apis[name]))
-        # `attempt_ms` measures server time only, so its timer starts last.
-        sides[name] = _wrap_handler(
-            before, AttemptTimeoutHandler(upstream) if route.retries.attempt_ms else upstream, watching
-        )
-    if route.split is not None and route.upstream:
-        handler: Handler = SplitHandler(route.split, route.upstream, sides, random)
-    elif route.upstream:
-        handler = sides[route.upstream]
-    else:
-        handler = FixedResponseHandler(route.answer) if route.answer is not None else DocsHandler()
-    in_json = bool(route.upstream) and has_json_api(file.upstreams[route.upstream])
-    return RouteChain(route, _wrap_handler(first, handler, watching), filters, watching, speaks_json=in_json)
+
+def _upstream_wrappers(
+    route: Route, name: str, upstream: Upstream, context: ChainContext, apis: Mapping[str, JsonApis]
+) -> list[HandlerWrapper]:
+    """Returns the stages in front of one of a route's upstreams, outermost first."""
+    wrappers: list[HandlerWrapper] = []
+    if find_port_api(upstream.spec):
+        # Before all stages that generate errors, which it renders for SDKs.
+        wrappers.append(partial(AwsPortHandler, route, upstream, context.aws))
+    if upstream.spec.held_bytes_max:
+        # Before all stages that wait for a server or measure its latency.
+        wrappers.append(partial(BodyBufferingHandler, upstream.spec.held_bytes_max))
+    if upstream.breaker is not None:
+        # Before the queue, so that no request waits for a failing upstream.
+        wrappers.append(partial(BreakerFilter, name, upstream.breaker, context.clock, upstream.expects_faults))
+    if upstream.queue is not None:
+        wrappers.append(partial(BulkheadHandler, upstream.queue, route.queue_weight))
+    if route.hedge_share:
+        # After the queue, so that a request and its hedge share a slot. Before gRPC transcoding, which turns every
+        # request into a POST and hides which ones are safe to send twice.
+        wrappers.append(partial(HedgingHandler, route.hedge_share, upstream))
+    if name in apis:
+        wrappers.append(partial(JsonTranscoder, apis[name]))
+    return wrappers
 
 
 def _wrap_handler(before: Sequence[HandlerWrapper], handler: Handler, watching: list[ObservingHandler]) -> Handler:

@@ -76,7 +76,8 @@ def _zstd_encoder() -> Encoder:
 
 
 def _gzip_encoder() -> Encoder:
-    return Encoder(zlib.compressobj(GZIP_LEVEL, zlib.DEFLATED, 16 + zlib.MAX_WBITS), zlib.Z_SYNC_FLUSH)
+    window_bits = 16 + zlib.MAX_WBITS  # Adding 16 selects the gzip format.
+    return Encoder(zlib.compressobj(GZIP_LEVEL, zlib.DEFLATED, window_bits), zlib.Z_SYNC_FLUSH)
 
 
 ENCODERS = {b"zstd": _zstd_encoder, b"gzip": _gzip_encoder}
@@ -87,9 +88,9 @@ ENCODERS = {b"zstd": _zstd_encoder, b"gzip": _gzip_encoder}
 def choose_encoding(accepted: bytes) -> bytes:
     """Returns the client's preferred content encoding, or empty bytes for no compression."""
     weights = parse_preferences(accepted)
-    others = weights.get(b"*", 0)
-    best = max(ENCODERS, key=lambda name: weights.get(name, others))
-    weight = weights.get(best, others)
+    default_weight = weights.get(b"*", 0)
+    best = max(ENCODERS, key=lambda name: weights.get(name, default_weight))
+    weight = weights.get(best, default_weight)
     return best if weight and weight >= weights.get(b"identity", 0) else b""
 
 
@@ -122,7 +123,9 @@ class _CompressingSink(Responder):
         self._reply: ResponseSink = exchange.reply
         self._bytes_min = bytes_min
         self._encoder: Encoder | None = None
+        """The encoder of a response that is compressed as a stream. If it is None, chunks pass through unchanged."""
         self._waiting: deque[bytes] = deque()
+        """The chunks that have arrived while the worker thread was busy."""
         self._waiting_bytes = 0
         self._is_busy = False
         """Whether a worker thread is compressing a chunk."""
@@ -134,23 +137,31 @@ class _CompressingSink(Responder):
     def begin_response(self, head: ResponseHead, data: bytes = b"") -> None:
         if head.status == 304:
             # A 304 may validate a response that was compressed here, so it must carry the same weak ETag.
-            told = selecting_header_values((b"if-none-match",), self._exchange.lines)[0] or b""
-            weak = _weak_etag_header(head)
-            if weak and weak[0][1] in told and self._choose_encoding():
-                head = head.with_changes(remove={*_BODY_DEPENDENT_HEADERS, b"etag"}, add=weak)
+            (if_none_match,) = selecting_header_values((b"if-none-match",), self._exchange.lines)
+            weak_etag = _weak_etag_header(head)
+            if weak_etag:
+                _, etag = weak_etag[0]
+                if etag in (if_none_match or b"") and self._choose_encoding():
+                    head = head.with_changes(remove={*_BODY_DEPENDENT_HEADERS, b"etag"}, add=weak_etag)
             self._reply.begin_response(head.with_changes(add=_vary_header(head)), data)
             return
         if not self._should_compress(head):
             self._reply.begin_response(head, data)
             return
-        name = self._choose_encoding()
+        encoding = self._choose_encoding()
         is_whole = head.length is not None and len(data) == head.length
-        if not name or (not is_whole and len(self._running) >= RUNNING_MAX):
+        exceeds_stream_limit = not is_whole and len(self._running) >= RUNNING_MAX
+        if not encoding or exceeds_stream_limit:
             self._reply.begin_response(head.with_changes(add=_vary_header(head)), data)
             return
         # Ranges are disabled because ranges of differently compressed responses could not be distinguished.
-        add = [*_vary_header(head), *_weak_etag_header(head), (b"content-encoding", name), (b"accept-ranges", b"none")]
-        encoder = ENCODERS[name]()
+        add = [
+            *_vary_header(head),
+            *_weak_etag_header(head),
+            (b"content-encoding", encoding),
+            (b"accept-ranges", b"none"),
+        ]
+        encoder = ENCODERS[encoding]()
         length: int | None = None
         if self._exchange.method == b"HEAD":
             length = 0
@@ -201,14 +212,12 @@ class _CompressingSink(Responder):
         return choose_encoding(accepted) if len(accepted) < 256 else b""
 
     def _should_compress(self, head: ResponseHead) -> bool:
-        if (
-            has_no_body(head.status)
-            or head.status == 206
-            or _COMPRESSIBLE_TYPES.match(head.get(b"content-type") or b"") is None
-        ):
+        if has_no_body(head.status) or head.status == 206:
             return False
-        told = head.get(b"content-length")
-        if told is not None and int(told) < self._bytes_min:
+        if _COMPRESSIBLE_TYPES.match(head.get(b"content-type") or b"") is None:
+            return False
+        content_length = head.get(b"content-length")
+        if content_length is not None and int(content_length) < self._bytes_min:
             return False
         if head.get(b"content-encoding") is not None:
             return False
@@ -239,10 +248,14 @@ class _CompressingSink(Responder):
 
 def _vary_header(head: ResponseHead) -> list[tuple[bytes, bytes]]:
     """Returns `Vary: accept-encoding` in a list, or an empty list if the upstream has already set it."""
-    said = any(b"accept-encoding" in value.lower() for name, value in head.fields if name == b"vary")
-    return [] if said else [(b"vary", b"accept-encoding")]
+    is_set = any(b"accept-encoding" in value.lower() for name, value in head.fields if name == b"vary")
+    return [] if is_set else [(b"vary", b"accept-encoding")]
 
 
 def _weak_etag_header(head: ResponseHead) -> list[tuple[bytes, bytes]]:
+    """Returns the weak form of the response's ETag header in a list, or an empty list if it has none."""
     etag = head.get(b"etag")
-    return [] if etag is None else [(b"etag", etag if etag.startswith(b"W/") else b"W/" + etag)]
+    if etag is None:
+        return []
+    weak_etag = etag if etag.startswith(b"W/") else b"W/" + etag
+    return [(b"etag", weak_etag)]

@@ -57,11 +57,13 @@ class CorsFilter(Filter):
         self._max_age_s = options.max_age_s
         self._is_for_all = "*" in options.origins
         self._origins = options.origin_pattern
-        self._more: Fields = []
+        self._optional_headers: Fields = []
         if options.credentials:
-            self._more.append((b"access-control-allow-credentials", b"true"))
+            self._optional_headers.append((b"access-control-allow-credentials", b"true"))
         if options.exposed_headers:
-            self._more.append((b"access-control-expose-headers", ", ".join(options.exposed_headers).encode()))
+            self._optional_headers.append(
+                (b"access-control-expose-headers", ", ".join(options.exposed_headers).encode())
+            )
 
     def on_request(self, exchange: Exchange) -> GatewayResponse | None:
         fields = self._cors_headers(exchange.header(b"origin"))
@@ -70,11 +72,11 @@ class CorsFilter(Filter):
 
     def _cors_headers(self, origin: bytes | None) -> Fields:
         if self._is_for_all:
-            return [(b"access-control-allow-origin", b"*"), *self._more]
+            return [(b"access-control-allow-origin", b"*"), *self._optional_headers]
         vary = (b"vary", b"origin")  # Even without an origin: a cache may reuse the response for a request with one.
         if origin is None or not self._origins.fullmatch(origin):
             return [vary]
-        return [(b"access-control-allow-origin", origin), *self._more, vary]
+        return [(b"access-control-allow-origin", origin), *self._optional_headers, vary]
 
     def _handle_preflight(self, exchange: Exchange) -> GatewayResponse | None:
         method = exchange.header(b"access-control-request-method")
@@ -97,8 +99,8 @@ class CorsFilter(Filter):
 def is_preflight(exchange: Exchange) -> bool:
     """Returns whether the request is a CORS preflight that has no body and no method override header."""
     names = {name for name, _ in exchange.head.fields}
-    is_question = {b"origin", b"access-control-request-method"} <= names
-    return is_question and not exchange.has_body and not any(b"override" in name for name in names)
+    has_preflight_headers = {b"origin", b"access-control-request-method"} <= names
+    return has_preflight_headers and not exchange.has_body and not any(b"override" in name for name in names)
 
 
 def _with_cors_headers(fields: Fields, head: ResponseHead) -> ResponseHead:

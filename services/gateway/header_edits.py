@@ -58,7 +58,8 @@ class HeaderFilter(Filter):
 
     def __init__(self, requests: HeaderEdits, replies: HeaderEdits) -> None:
         self._removed = requests.removed_names
-        lines = b"".join(b"%b: %b\r\n" % field for field in requests.added_headers if field[0].lower() != b"host")
+        added = [(name, value) for name, value in requests.added_headers if name.lower() != b"host"]
+        lines = b"".join(b"%b: %b\r\n" % field for field in added)
         self._lines = TextTemplate(lines) if lines else None
         self._host = TextTemplate(requests.host_override) if requests.host_override is not None else None
         self._replies = replies if replies != HeaderEdits() else None
@@ -102,7 +103,12 @@ class TextTemplate:
             b"host": parse_host_header(sender.host.decode("latin-1")).encode("latin-1"),
             b"scheme": sender.scheme.encode(),
         }
-        return _VARIABLE.sub(lambda found: values.get(found[1] or found[2], found[0]), self._text)
+
+        def substitute(match: "re.Match[bytes]") -> bytes:
+            name = match[1] or match[2]  # `$name` or `${name}`.
+            return values.get(name, match[0])
+
+        return _VARIABLE.sub(substitute, self._text)
 
 
 class HeadTransformSink:
@@ -132,8 +138,9 @@ def remove_headers(exchange: Exchange, names: frozenset[bytes]) -> None:
 
 
 def _without_headers(lines: bytes, names: frozenset[bytes]) -> bytes:
-    return b"".join(
-        line
-        for line in lines.splitlines(keepends=True)
-        if line.partition(b":")[0].lower().replace(b"_", b"-") not in names
-    )
+    remaining = []
+    for line in lines.splitlines(keepends=True):
+        name, _, _ = line.partition(b":")
+        if name.lower().replace(b"_", b"-") not in names:
+            remaining.append(line)
+    return b"".join(remaining)

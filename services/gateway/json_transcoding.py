@@ -36,6 +36,7 @@ from structures.memoize import memoize
 BODY_BYTES_MAX = 4 * 1024 * 1024
 """Maximum size of a buffered request body and of each response message. This is gRPC's default limit."""
 _PREFIX = Struct(">BI")
+"""The prefix of a gRPC message: the compression flag and the length."""
 _FRAMING = frozenset({b"content-type", b"content-length", b"transfer-encoding", b"accept-encoding", b"expect"})
 
 
@@ -58,14 +59,15 @@ class JsonTranscoder:
         self._upstream = upstream
 
     def handle(self, exchange: Exchange) -> None:
-        if (exchange.header(b"content-type") or b"").startswith(CONTENT_TYPE):
+        content_type = exchange.header(b"content-type") or b""
+        if content_type.startswith(CONTENT_TYPE):
             self._upstream.handle(exchange)
             return
         path = exchange.upstream_target.partition(b"?")[0].decode("latin-1")
         method = exchange.method.decode("latin-1")
-        found = self._apis.routes.find(method, path)
-        if found is not None:
-            TranscodedCall(self._apis, self._upstream, exchange, found).on_request_body(exchange)
+        match = self._apis.routes.find(method, path)
+        if match is not None:
+            TranscodedCall(self._apis, self._upstream, exchange, match).on_request_body(exchange)
         elif methods := self._apis.routes.allowed_methods(path):
             allow = b"allow: %b\r\n" % ", ".join(methods).encode()
             _send_error(exchange, grpc.StatusCode.UNIMPLEMENTED, f"{path} does not allow {method}", 405, allow)
@@ -85,9 +87,9 @@ class TranscodedCall(Responder, Downstream):
         self._apis = apis
         self._upstream = upstream
         self._exchange = exchange
-        self._found = found
+        self._match = found
         self._body = BytesIO()  # A list of one-byte chunks would take forty times the memory.
-        self._is_whole = False
+        self._is_request_complete = False
         """Whether the entire request has arrived."""
         self._call: ExchangeCopy | None = None
         """The gRPC request to the upstream, or None until the JSON request has been parsed."""
@@ -95,13 +97,18 @@ class TranscodedCall(Responder, Downstream):
         self._queued_messages: deque[bytes] = deque()
         """The gRPC response messages that wait while a large one is being converted to JSON."""
         self._is_converting = False
+        """Whether a worker thread is converting a response message."""
         self._trailers: Fields | None = None
         """The trailers of the gRPC response, or None until the response has ended."""
         self._unary_json = b""
+        """The converted response of a unary method. It is held until the trailers confirm success."""
         self._head: Fields = ()
+        """The headers of the gRPC response."""
         self._status = 200
-        self._has_begun = False
-        self._is_over = False
+        """The HTTP status of the gRPC response."""
+        self._has_response_begun = False
+        """Whether the head of a streaming response has been sent to the client."""
+        self._has_response_ended = False
         exchange.responder = self
         exchange.send_continue()
         client.on_responder_assigned()
@@ -113,11 +120,11 @@ class TranscodedCall(Responder, Downstream):
             self._end_response(
                 grpc.StatusCode.RESOURCE_EXHAUSTED, f"the body is larger than {BODY_BYTES_MAX} bytes", 413
             )
-        elif not self._is_whole:
+        elif not self._is_request_complete:
             self._body.writelines(exchange.chunks)
             exchange.chunks.clear()
-            self._is_whole = exchange.has_ended
-            if self._is_whole:
+            self._is_request_complete = exchange.has_ended
+            if self._is_request_complete:
                 self._parse_request(self._body.getvalue())
 
     def set_reading(self, *, reads: bool) -> None:
@@ -139,7 +146,7 @@ class TranscodedCall(Responder, Downstream):
         query = self._exchange.upstream_target.partition(b"?")[2].decode("latin-1")
 
         def parse() -> list[bytes]:
-            return [each.SerializeToString() for each in self._apis.reader.decode_all(self._found, query, body)]
+            return [message.SerializeToString() for message in self._apis.reader.decode_all(self._match, query, body)]
 
         if len(body) <= SMALL_RESPONSE_BYTES:
             self._send_grpc_request(parse)
@@ -148,14 +155,15 @@ class TranscodedCall(Responder, Downstream):
             reading.add_done_callback(lambda done: self._send_grpc_request(done.result))
 
     def _send_grpc_request(self, read: Callable[[], list[bytes]]) -> None:
+        """Starts the call. `read` returns the serialized request messages, or raises DecodeError."""
         exchange = self._exchange
-        binding = self._found.binding
+        binding = self._match.binding
         try:
             messages = read()
         except DecodeError as error:
             self._end_response(grpc.StatusCode.INVALID_ARGUMENT, str(error))
             return
-        if exchange.is_disconnected or self._is_over:
+        if exchange.is_disconnected or self._has_response_ended:
             return
         call = self._call = ExchangeCopy(exchange, self)
         call.upstream_target = binding.path.encode()
@@ -164,7 +172,9 @@ class TranscodedCall(Responder, Downstream):
         for name in _FRAMING:
             call.set_header(name, None)
         call.set_header(b"content-type", CONTENT_TYPE)
-        call.chunks = [part for message in messages for part in (_PREFIX.pack(0, len(message)), message)]
+        call.chunks = []
+        for message in messages:
+            call.chunks += (_PREFIX.pack(0, len(message)), message)
         call.has_body = True
         self._upstream.handle(call)
 
@@ -182,7 +192,7 @@ class TranscodedCall(Responder, Downstream):
 
     def write(self, data: bytes) -> None:
         self._exchange.touched_s = self.proxy.now_s
-        if self._status != 200 or self._exchange.is_disconnected or self._is_over:
+        if self._status != 200 or self._exchange.is_disconnected or self._has_response_ended:
             return
         try:
             self._queued_messages += self._messages.feed(data)
@@ -206,14 +216,16 @@ class TranscodedCall(Responder, Downstream):
             if len(message) <= SMALL_RESPONSE_BYTES:
                 self._forward_message(convert)
             else:
-                self._is_converting = self.is_congested = True
-                asyncio.get_running_loop().run_in_executor(None, convert).add_done_callback(self._on_converted)
+                self._is_converting = True
+                self.is_congested = True
+                conversion = asyncio.get_running_loop().run_in_executor(None, convert)
+                conversion.add_done_callback(self._on_converted)
         if self._trailers is not None and not self._is_converting:
             self._on_trailers(self._trailers)
 
     def _message_to_json(self, message: bytes) -> bytes:
-        document = self._apis.writer.to_document(self._found.binding, message)
-        return encode_json_line({"result": document} if self._found.binding.streams_responses else document)
+        document = self._apis.writer.to_document(self._match.binding, message)
+        return encode_json_line({"result": document} if self._match.binding.streams_responses else document)
 
     def _on_converted(self, done: asyncio.Future[bytes]) -> None:
         self._is_converting = False
@@ -223,16 +235,16 @@ class TranscodedCall(Responder, Downstream):
 
     def _forward_message(self, convert: Callable[[], bytes]) -> None:
         try:
-            answer = convert()
+            line = convert()
         except NotProtobuf as fault:
             self._fail_on_bad_response(fault)
             return
-        if self._exchange.is_disconnected or self._is_over:
+        if self._exchange.is_disconnected or self._has_response_ended:
             return
-        if self._found.binding.streams_responses:
-            self._write_line(answer)
+        if self._match.binding.streams_responses:
+            self._write_line(line)
         else:
-            self._unary_json = answer
+            self._unary_json = line
 
     def _fail_on_bad_response(self, fault: Exception) -> None:
         self._end_response(grpc.StatusCode.INTERNAL, f"the server's reply cannot be read: {fault}")
@@ -244,7 +256,8 @@ class TranscodedCall(Responder, Downstream):
             self._end_response(status_from_http(b"%d" % self._status), "the server's response is not valid gRPC", 502)
             return
         code = parse_status_code(fields[b"grpc-status"])
-        if code is grpc.StatusCode.OK and not self._unary_json and not self._found.binding.streams_responses:
+        lacks_message = not self._unary_json and not self._match.binding.streams_responses
+        if code is grpc.StatusCode.OK and lacks_message:
             self._end_response(grpc.StatusCode.INTERNAL, "the server has sent no message")
         else:
             self._end_response(code, decode_status_message(fields.get(b"grpc-message", b"")))
@@ -254,40 +267,42 @@ class TranscodedCall(Responder, Downstream):
         if self._exchange.method == b"HEAD":
             self._end_response(grpc.StatusCode.OK, "")  # A HEAD request needs nothing more.
             self.cancel()
-        elif self._has_begun:
+        elif self._has_response_begun:
             self._exchange.reply.write(line)
         else:
-            self._has_begun = True
+            self._has_response_begun = True
             self._exchange.reply.begin_response(ResponseHead(200, b"content-type: %b\r\n" % LINES.encode(), None), line)
 
     def _end_response(self, code: grpc.StatusCode, text: str, status: int = 0) -> None:
         """Ends the response with the buffered result if `code` is OK, otherwise with an error."""
         exchange = self._exchange
-        if exchange.is_disconnected or self._is_over:
+        if exchange.is_disconnected or self._has_response_ended:
             return
-        self._is_over = True
+        self._has_response_ended = True
         if code is not grpc.StatusCode.OK:
-            if not self._has_begun:
+            if not self._has_response_begun:
                 _send_error(exchange, code, text, status)
                 return
             self._write_line(encode_json_line({"error": plain_error_object(code, text)}))
         elif self._unary_json:
             _send_json(exchange, 200, self._unary_json)
             return
-        elif not self._has_begun:  # A stream without a message.
+        elif not self._has_response_begun:  # A stream without a message.
             length = 0 if exchange.method == b"HEAD" else None
             exchange.reply.begin_response(ResponseHead(200, b"content-type: %b\r\n" % LINES.encode(), length))
         exchange.reply.end()
 
 
-def _send_error(exchange: Exchange, code: grpc.StatusCode, text: str, status: int = 0, more: bytes = b"") -> None:
+def _send_error(
+    exchange: Exchange, code: grpc.StatusCode, text: str, status: int = 0, extra_lines: bytes = b""
+) -> None:
     exchange.error_reason = text
-    _send_json(exchange, status or HTTP_STATUS[code], encode_json_line(plain_error_object(code, text)), more)
+    _send_json(exchange, status or HTTP_STATUS[code], encode_json_line(plain_error_object(code, text)), extra_lines)
 
 
-def _send_json(exchange: Exchange, status: int, body: bytes, more: bytes = b"") -> None:
-    """Sends a JSON response. `more` holds header lines to add to the response."""
-    lines = b"content-type: %b\r\ncontent-length: %d\r\n%b" % (JSON.encode(), len(body), more)
+def _send_json(exchange: Exchange, status: int, body: bytes, extra_lines: bytes = b"") -> None:
+    """Sends a JSON response. `extra_lines` holds header lines to add to the response."""
+    lines = b"content-type: %b\r\ncontent-length: %d\r\n%b" % (JSON.encode(), len(body), extra_lines)
     if exchange.method == b"HEAD":
         body = b""
     exchange.reply.begin_response(ResponseHead(status, lines, len(body)), body)
@@ -297,5 +312,5 @@ def _send_json(exchange: Exchange, status: int, body: bytes, more: bytes = b"") 
 @memoize(1024, weigh=weigh_request_head)
 def _grpc_request_head(head: RequestHead) -> RequestHead:
     """Converts an HTTP request head to a gRPC request head. Results are cached per head object."""
-    fields = [field for field in head.fields if field[0] not in _FRAMING]
+    fields = [(name, value) for name, value in head.fields if name not in _FRAMING]
     return RequestHead([*fields, (b"content-type", CONTENT_TYPE)])

@@ -56,6 +56,9 @@ class GatewayService(Service[GatewayConfig]):
         section = config.gateway
         self.drain_s = section.drain_ms / 1000
         certificates_required = config.tls.client_certificates == "required"
+        tls = None
+        if process.tls:
+            tls = process.tls.server_context(certificates_required=certificates_required, first="h2")
         self._proxy = Proxy(
             process.net,
             process.runtime.clock,
@@ -64,12 +67,10 @@ class GatewayService(Service[GatewayConfig]):
             trusted=[ip_network(network) for network in section.trusted_proxies],
             scheme=config.http_scheme.partition(":")[0],
             shares_port=section.shares_port,
-            tls=process.tls.server_context(certificates_required=certificates_required, first="h2")
-            if process.tls
-            else None,
+            tls=tls,
             pipeline=process.pipeline,
         )
-        self._proxy.other_ports = [each.port for each in config.shared_addresses]
+        self._proxy.other_ports = [address.port for address in config.shared_addresses]
         if section.access_log:
             append = partial(append_bytes, section.access_log)
             self._proxy.access_log = AccessLog(append, process.runtime.clock)
@@ -136,24 +137,27 @@ class GatewayService(Service[GatewayConfig]):
 
     def checks(self) -> list[Check]:
         loaded = self._reloader.loads > 0
-        unknown = [name for name, upstream in self._proxy.routing.upstreams.items() if not upstream.is_resolved]
-        if not self._tags.is_known and any(each.spec.service for each in self._proxy.routing.upstreams.values()):
+        upstreams = self._proxy.routing.upstreams
+        unknown = [name for name, upstream in upstreams.items() if not upstream.is_resolved]
+        uses_registry = any(upstream.spec.service for upstream in upstreams.values())
+        if uses_registry and not self._tags.is_known:
             unknown.append("route tags")
-        waits = self.process.runtime.clock.monotonic_s() - self._opened_s < REGISTRY_WAIT_S_MAX
+        is_starting = self.process.runtime.clock.monotonic_s() - self._opened_s < REGISTRY_WAIT_S_MAX
         detail = f"waiting for the registry to resolve {', '.join(unknown)}" if unknown else ""
         return [
             Check("routes loaded", loaded, "" if loaded else "waiting for the routes to load"),
-            Check("upstreams known", not (unknown and waits), detail),
+            Check("upstreams known", not (unknown and is_starting), detail),
         ]
 
     def notices(self) -> list[str]:
-        fault = self._reloader.fault
-        routes = [f"the route file has changed and cannot be used: {fault}"] if fault else []
-        routes += [f"{each}; keeping its previous servers, if any" for each in self._reloader.faults]
-        routes += map(str, self._reloader.rejected_tags[:TAG_NOTICES_MAX])
-        unheard = self._quotas.fault if self._quotas is not None else ""
-        limits = [f"cannot update the shared rate limits; keeping the current shares: {unheard}"] if unheard else []
-        return [*routes, *limits, *self._auth_providers.load_errors()]
+        notices = []
+        if self._reloader.fault:
+            notices.append(f"the route file has changed and cannot be used: {self._reloader.fault}")
+        notices += [f"{fault}; keeping its previous servers, if any" for fault in self._reloader.faults]
+        notices += map(str, self._reloader.rejected_tags[:TAG_NOTICES_MAX])
+        if self._quotas is not None and self._quotas.fault:
+            notices.append(f"cannot update the shared rate limits; keeping the current shares: {self._quotas.fault}")
+        return notices + self._auth_providers.load_errors()
 
     async def close(self) -> None:
         await self._reloader.close()

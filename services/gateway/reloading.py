@@ -34,13 +34,16 @@ class RouteReloader:
     """The path of the route file, or an empty string to use the default routes."""
     read: Callable[[], Awaitable[str]]
     make: Callable[[str, UpstreamSpec, UpstreamFiles], Upstream]
+    """Creates an upstream from its name, its settings and its loaded files."""
     context: ChainContext
     defaults: str = DEFAULTS
     _: KW_ONLY
     keeps_defaults: bool = False
+    """Whether the default routes are appended to a file that does not set `defaults`."""
     tags: RouteTags = field(default_factory=RouteTags)
     """The route tags in the registry, which extend the default routes."""
     _text = ""
+    """The text of the latest attempt to load the route file, which may have failed."""
     _files: dict[str, UpstreamFiles] = field(default_factory=dict, init=False)
     """The loaded files (such as TLS certificates) with which each upstream was built, by upstream name."""
     _stamps: Stamps = field(default_factory=dict, init=False)
@@ -68,14 +71,14 @@ class RouteReloader:
             await self.reload_if_changed()
 
     async def reload_if_changed(self) -> None:
-        loop = asyncio.get_running_loop()
         try:
             text = await self.read()
             if text != self._text:
                 await asyncio.sleep(DEBOUNCE_S)
-                if await self.read() != text:
+                settled_text = await self.read()
+                if settled_text != text:
                     return
-            elif not self._stamps or await loop.run_in_executor(None, file_change_stamps, self._stamps) == self._stamps:
+            elif not await self._have_referenced_files_changed():
                 return
             self._text = text
             async with self._loading:
@@ -84,6 +87,12 @@ class RouteReloader:
             if str(error) != self.fault:
                 self.fault = str(error)
                 _log.error("the route file cannot be used; keeping the last valid one", extra={"reason": self.fault})
+
+    async def _have_referenced_files_changed(self) -> bool:
+        if not self._stamps:
+            return False
+        stamps = await asyncio.get_running_loop().run_in_executor(None, file_change_stamps, self._stamps)
+        return stamps != self._stamps
 
     async def set_route_tags(self, by_service: Mapping[str, Sequence[str]], shared_names: SharedNames) -> None:
         """Combines the route file in use with the route tags of the registry's services."""
@@ -98,6 +107,7 @@ class RouteReloader:
                 self.tags = previous
                 _log.error("cannot use the routes from the registry's tags", extra={"reason": str(error)})
             if fault:
+                # This load used the last valid text, so it must not clear the state of a newer, invalid file.
                 self.fault = fault
                 self._stamps = stamps
 
@@ -118,41 +128,44 @@ class RouteReloader:
         )
         loop = asyncio.get_running_loop()
         loaded = await loop.run_in_executor(None, load)
-        found = loaded.file
-        self._stamps = {file: stamp for each in loaded.files.values() for file, stamp in each.stamps.items()}
-        before = self.proxy.routing.upstreams
+        route_file = loaded.file
+        self._stamps = {file: stamp for files in loaded.files.values() for file, stamp in files.stamps.items()}
+        previous = self.proxy.routing.upstreams
         upstreams: dict[str, Upstream] = {}
         files: dict[str, UpstreamFiles] = {}
-        for name, spec in found.upstreams.items():
-            kept = before.get(name)
-            needed = loaded.files[name]
-            if kept is not None and (needed.fault is not None or (kept.spec, self._files[name]) == (spec, needed)):
-                upstreams[name] = kept
+        for name, spec in route_file.upstreams.items():
+            existing = previous.get(name)
+            new_files = loaded.files[name]
+            is_unchanged = existing is not None and (existing.spec, self._files[name]) == (spec, new_files)
+            has_unusable_files = new_files.fault is not None
+            if existing is not None and (has_unusable_files or is_unchanged):
+                upstreams[name] = existing
                 files[name] = self._files[name]
             else:
-                upstreams[name] = self.make(name, spec, needed)
-                files[name] = needed
-        apis = {name: each.apis for name, each in files.items() if each.apis is not None}
-        chains = build_route_chains(found, upstreams, self.context, apis)
+                upstreams[name] = self.make(name, spec, new_files)
+                files[name] = new_files
+        apis = {name: used.apis for name, used in files.items() if used.apis is not None}
+        chains = build_route_chains(route_file, upstreams, self.context, apis)
         table = await loop.run_in_executor(None, _build_route_table, chains, loaded.tiers)
         # Nothing below can fail.
         for name, upstream in upstreams.items():
-            if upstream is not before.get(name):
+            if upstream is not previous.get(name):
                 upstream.start()
         self.proxy.routing = CompiledRoutes(
-            table, chains, upstreams, token_parameter_pattern(found), loaded.has_defaults
+            table, chains, upstreams, token_parameter_pattern(route_file), loaded.has_defaults
         )
         self._files = files
         self.in_use = text
         self.fault = ""
         self.faults = loaded.upstream_errors
-        for each in sorted({*loaded.rejected_tags} - {*self.rejected_tags}):
-            _log.warning("rejected a route tag", extra={"application": each.service, "reason": str(each)})
+        newly_rejected = set(loaded.rejected_tags) - set(self.rejected_tags)
+        for rejected in sorted(newly_rejected):
+            _log.warning("rejected a route tag", extra={"application": rejected.service, "reason": str(rejected)})
         self.rejected_tags = loaded.rejected_tags
         self.own_upstreams = loaded.own_upstreams
         self.loads += 1
-        _log.info("routes are in use", extra={"routes": len(found.routes), "upstreams": len(upstreams)})
-        for name, upstream in before.items():
+        _log.info("routes are in use", extra={"routes": len(route_file.routes), "upstreams": len(upstreams)})
+        for name, upstream in previous.items():
             if upstreams.get(name) is not upstream:
                 await upstream.close()
 
@@ -161,7 +174,8 @@ def _build_route_table(chains: Sequence[RouteChain], tiers: Sequence[int]) -> Ro
     """Builds a table for each tier, with the next tier as its fallback. Returns the first."""
     table: RouteTable[RouteChain] | None = None
     for tier in sorted({*tiers}, reverse=True):
-        table = RouteTable(((each.route, each) for each, its in zip(chains, tiers, strict=True) if its == tier), table)
+        entries = [(chain.route, chain) for chain, chain_tier in zip(chains, tiers, strict=True) if chain_tier == tier]
+        table = RouteTable(entries, table)
     table = table or RouteTable(())
     # Compute the cached properties now, so that no request waits for them.
     _ = table.leniently_normalized_table, table.literal_segments

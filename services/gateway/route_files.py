@@ -18,6 +18,9 @@ DESCRIPTORS_BYTES_MAX = 64 * 1024 * 1024
 REJECTIONS_MAX = 1000
 """Maximum number of rejected route tags that the gateway reports."""
 _FILE_TIER, _API_TIER, _YIELDING_TIER, _ABSENT_TIER = range(4)
+"""The tiers in order of precedence: the file's own routes, the default and tagged routes, the routes that yield to the
+cluster's APIs, and the default routes of services that the cluster lacks.
+"""
 _PAGES = ("/", "/openapi.json")
 """The default routes that an application may replace on the gateway's own hosts. They take no credentials."""
 Stamps = Mapping[str, FileStamp]
@@ -52,7 +55,7 @@ class LoadedRoutes:
 
     @property
     def upstream_errors(self) -> list[str]:
-        return [f"upstream {name}: {each.fault}" for name, each in self.files.items() if each.fault is not None]
+        return [f"upstream {name}: {files.fault}" for name, files in self.files.items() if files.fault is not None]
 
 
 def load_routes(
@@ -71,32 +74,40 @@ def load_routes(
     """
     tags = tags or RouteTags()
     known = known or {}
-    found = parse_routes(text, file)
-    own = found.routes if file else ()
-    own_upstreams = frozenset(found.upstreams if file else ())
+    parsed = parse_routes(text, file)
+    file_routes = parsed.routes if file else ()
+    own_upstreams = frozenset(parsed.upstreams if file else ())
     if file:
-        found = tags.shared_names.assign_upstreams(found)
-    appends_defaults = bool(defaults) and (keeps_defaults if found.defaults is None else found.defaults)
+        parsed = tags.shared_names.assign_upstreams(parsed)
+    wants_defaults = keeps_defaults if parsed.defaults is None else parsed.defaults
+    appends_defaults = bool(defaults) and wants_defaults
+    has_defaults = appends_defaults or not file
     if appends_defaults:
-        found = append_default_routes(found, parse_routes(defaults))
-    absent_upstreams = {name for name, spec in found.upstreams.items() if tags.shared_names.is_absent(spec)}
-    absent = [route for route in found.routes[len(own) :] if route.upstream in absent_upstreams]
-    builtin = [route for route in found.routes[len(own) :] if route.upstream not in absent_upstreams]
-    found = replace(found, routes=(*own, *builtin))
-    tiers = [_FILE_TIER] * len(own)
-    tiers += [_YIELDING_TIER if tags.protects_apis and route.path in _PAGES else _API_TIER for route in builtin]
-    if appends_defaults or not file:
-        tagged, rejected = tags.resolve(own, builtin)
-        found = append_default_routes(found, tags.shared_names.assign_upstreams(tagged))
-        tiers += [_YIELDING_TIER if tags.yields_to_apis(route) else _API_TIER for route in found.routes[len(tiers) :]]
+        parsed = append_default_routes(parsed, parse_routes(defaults))
+    absent_upstreams = {name for name, spec in parsed.upstreams.items() if tags.shared_names.is_absent(spec)}
+    default_routes = parsed.routes[len(file_routes) :]
+    absent = [route for route in default_routes if route.upstream in absent_upstreams]
+    builtin = [route for route in default_routes if route.upstream not in absent_upstreams]
+    parsed = replace(parsed, routes=(*file_routes, *builtin))
+    tiers = [_FILE_TIER] * len(file_routes)
+    for route in builtin:
+        is_replaceable = tags.protects_apis and route.path in _PAGES
+        tiers.append(_YIELDING_TIER if is_replaceable else _API_TIER)
+    if has_defaults:
+        tagged, rejected = tags.resolve(file_routes, builtin)
+        parsed = append_default_routes(parsed, tags.shared_names.assign_upstreams(tagged))
+        tagged_routes = parsed.routes[len(tiers) :]
+        tiers += [_YIELDING_TIER if tags.yields_to_apis(route) else _API_TIER for route in tagged_routes]
     else:
         reason = "the routes file needs `defaults = true`"
-        rejected = [RejectedTag(name, tag, reason) for name, each in sorted(tags.by_service.items()) for tag in each]
+        rejected = []
+        for service, service_tags in sorted(tags.by_service.items()):
+            rejected += [RejectedTag(service, tag, reason) for tag in service_tags]
     # The routes of a service that the cluster lacks only report its absence, so every application precedes them.
-    found = replace(found, routes=(*found.routes, *absent))
+    parsed = replace(parsed, routes=(*parsed.routes, *absent))
     tiers += [_ABSENT_TIER] * len(absent)
-    files = {name: _load_upstream_files(spec, known.get(name)) for name, spec in found.upstreams.items()}
-    return LoadedRoutes(found, tiers, files, rejected[:REJECTIONS_MAX], appends_defaults or not file, own_upstreams)
+    files = {name: _load_upstream_files(spec, known.get(name)) for name, spec in parsed.upstreams.items()}
+    return LoadedRoutes(parsed, tiers, files, rejected[:REJECTIONS_MAX], has_defaults, own_upstreams)
 
 
 def file_change_stamps(files: Iterable[str]) -> Stamps:
@@ -106,8 +117,8 @@ def file_change_stamps(files: Iterable[str]) -> Stamps:
 
 def _load_upstream_files(spec: UpstreamSpec, known: UpstreamFiles | None) -> UpstreamFiles:
     wanted = spec.tls, spec.protocol, spec.descriptors
-    names = spec.tls.ca_file if spec.tls is not None else "", spec.descriptors
-    stamps = file_change_stamps(filter(None, names))
+    ca_file = spec.tls.ca_file if spec.tls is not None else ""
+    stamps = file_change_stamps(name for name in (ca_file, spec.descriptors) if name)
     if known is not None and (known.wanted, known.stamps) == (wanted, stamps):
         return known
     try:

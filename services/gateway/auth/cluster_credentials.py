@@ -85,12 +85,14 @@ class CredentialStrippingHandler:
 
     def handle(self, exchange: Exchange) -> None:
         if exchange.cluster_credentials:
-            found = [[(header, value.strip())] for header, value in exchange.cluster_credentials]
+            # Each element has the form of a single parsed header line.
+            secret_fields = [[(header, value.strip())] for header, value in exchange.cluster_credentials]
             lines = exchange.lines.splitlines(keepends=True)
-            exchange.lines = b"".join(line for line in lines if parse_header_lines(line) not in found)
-            if tokens := {value for header, value in exchange.cluster_credentials if header == _IN_QUERY}:
+            exchange.lines = b"".join(line for line in lines if parse_header_lines(line) not in secret_fields)
+            secret_parameters = {value for header, value in exchange.cluster_credentials if header == _IN_QUERY}
+            if secret_parameters:
                 path, _, query = exchange.upstream_target.partition(b"?")
-                rest = b"&".join(part for part in query.split(b"&") if part not in tokens)
+                rest = b"&".join(part for part in query.split(b"&") if part not in secret_parameters)
                 exchange.upstream_target = (path + b"?" + rest) if rest else path
         self._handler.handle(exchange)
 
@@ -107,7 +109,7 @@ class CredentialDetectionFilter(Filter):
         """The Basic credentials that have a user's name but not its password, by epoch and hash."""
 
     def on_request(self, exchange: Exchange) -> "asyncio.Future[GatewayResponse | None] | None":
-        query = exchange.upstream_target.partition(b"?")[2]
+        _, _, query = exchange.upstream_target.partition(b"?")
         # Consul's clients can send their token in the query. The registry decodes the parameter's name too.
         if b"token=" in query or b"%" in query:
             for part in query.split(b"&"):
@@ -123,15 +125,22 @@ class CredentialDetectionFilter(Filter):
                 continue
             text = value.decode("latin-1")
             basic = parse_basic(text)
-            token = text.rpartition(" ")[2] if basic is None else basic[1].decode("latin-1")
-            if self._is_token(token):
+            if basic is None:
+                _, _, token = text.rpartition(" ")
+                if self._is_token(token):
+                    exchange.cluster_credentials += ((header, value),)
+                continue
+            user_name, password = basic
+            if self._is_token(password.decode("latin-1")):
                 exchange.cluster_credentials += ((header, value),)
-            elif basic is not None and self._users.access.find_user(basic[0]) is not None:
-                if self._users.logins.find_cached(*basic, _peer(exchange)) is not None:
+            elif self._users.access.find_user(user_name) is not None:
+                if self._users.logins.find_cached(user_name, password, _peer(exchange)) is not None:
                     exchange.cluster_credentials += ((header, value),)
                 elif not self._foreign.get(self._foreign_key(value)):
                     unverified.append((header, value, basic))
-        return asyncio.ensure_future(self._verify_passwords(exchange, unverified)) if unverified else None
+        if not unverified:
+            return None
+        return asyncio.ensure_future(self._verify_passwords(exchange, unverified))
 
     async def _verify_passwords(
         self, exchange: Exchange, candidates: list[tuple[bytes, bytes, tuple[str, bytes]]]

@@ -65,6 +65,8 @@ class AuthFilter(Filter):
         self._api_keys = api_keys
         self._key_header = options.api_keys.lower().encode()
         self._takes_bearer = bool(issuers) or self._key_header == b"authorization"
+        self._has_separate_key_header = self._key_header not in (b"", b"authorization")
+        """Whether the route accepts API keys in a header other than Authorization."""
         kinds = []
         if issuers:
             kinds.append("a token")
@@ -89,11 +91,12 @@ class AuthFilter(Filter):
         authorization = credentials[0] if credentials else b""
         is_short = len(authorization) <= CACHE_KEY_BYTES_MAX
         digest = _credential_digest(authorization) if is_short else _credential_digest.__wrapped__(authorization)
-        grant = self._verified_tokens.get(digest)  # The cache holds only Bearer headers.
-        if grant is not None and grant.keys is grant.issuer.keys.value and self._clock.wall_s() < grant.until_s:
-            exchange.principal = grant.principal
-            exchange.credential_expiry_s = grant.until_s
-            exchange.lines += grant.lines
+        verified = self._verified_tokens.get(digest)  # The cache holds only Bearer headers.
+        has_current_keys = verified is not None and verified.keys is verified.issuer.keys.value
+        if verified is not None and has_current_keys and self._clock.wall_s() < verified.until_s:
+            exchange.principal = verified.principal
+            exchange.credential_expiry_s = verified.until_s
+            exchange.lines += verified.lines
             return None
         return self._authenticate_uncached(exchange, authorization, digest)
 
@@ -104,7 +107,7 @@ class AuthFilter(Filter):
         if self._takes_bearer and scheme.lower() == b"bearer":
             credential = credential.strip()
         else:  # `Authorization` may be meant for the upstream.
-            key = exchange.header(self._key_header) if self._key_header not in (b"", b"authorization") else None
+            key = exchange.header(self._key_header) if self._has_separate_key_header else None
             if key is None:
                 return self._unauthorized_response()
             credential = key
@@ -118,14 +121,19 @@ class AuthFilter(Filter):
 
     def has_credential(self, exchange: Exchange) -> bool:
         """Returns whether the request has a token or API key of a kind that the route accepts."""
-        if self._takes_bearer and (exchange.header(b"authorization") or b"")[:7].lower() == b"bearer ":
-            return True
-        return self._key_header not in (b"", b"authorization") and exchange.header(self._key_header) is not None
+        if self._takes_bearer:
+            authorization = exchange.header(b"authorization") or b""
+            if authorization[:7].lower() == b"bearer ":
+                return True
+        return self._has_separate_key_header and exchange.header(self._key_header) is not None
 
     def _authenticate(self, exchange: Exchange, credential: bytes, digest: bytes) -> GatewayResponse | None:
         """Authenticates a request. `digest` is the hash of the Authorization header, if used. Raises _KeysNotLoaded."""
-        if digest and self._issuers and (b"." in credential or self._key_header != b"authorization"):
-            return self._authenticate_token(exchange, credential, digest)
+        if digest and self._issuers:
+            # If tokens and API keys share the Authorization header, a credential with a dot is treated as a token.
+            is_token = b"." in credential or self._key_header != b"authorization"
+            if is_token:
+                return self._authenticate_token(exchange, credential, digest)
         return self._authenticate_api_key(exchange, credential)
 
     async def _authenticate_after_refresh(
@@ -143,15 +151,15 @@ class AuthFilter(Filter):
             except _KeysNotLoaded:
                 continue
         if document.fault:
-            later = ("retry-after", f"{RETRY_S:.0f}")
-            return GatewayResponse(503, "the keys needed for authentication are temporarily unavailable", [later])
+            retry_after = ("retry-after", f"{RETRY_S:.0f}")
+            return GatewayResponse(503, "the keys needed for authentication are temporarily unavailable", [retry_after])
         return self._unauthorized_response("the token is not signed by any current key of its issuer")
 
     def _authenticate_api_key(self, exchange: Exchange, credential: bytes) -> GatewayResponse | None:
-        known = self._api_keys.value
-        if known is None:
+        api_keys = self._api_keys.value
+        if api_keys is None:
             raise _KeysNotLoaded(self._api_keys)
-        found = find_key(known, credential)
+        found = find_key(api_keys, credential)
         if found is None:
             return self._unauthorized_response("the API key is unknown")
         name, key = found
@@ -191,27 +199,28 @@ class AuthFilter(Filter):
         refusal = self._check_scopes_and_claims(token.claims)
         if refusal is not None:
             return refusal
-        grant = _VerifiedToken(subject, self.claim_header_lines(token.claims), until_s, issuer, keys)
+        verified = _VerifiedToken(subject, self.claim_header_lines(token.claims), until_s, issuer, keys)
         if len(self._verified_tokens) >= CACHED_TOKENS_MAX:
-            del self._verified_tokens[next(iter(self._verified_tokens))]
-        self._verified_tokens[digest] = grant
-        exchange.principal = grant.principal
+            oldest = next(iter(self._verified_tokens))
+            del self._verified_tokens[oldest]
+        self._verified_tokens[digest] = verified
+        exchange.principal = verified.principal
         exchange.credential_expiry_s = until_s
-        exchange.lines += grant.lines
+        exchange.lines += verified.lines
         return None
 
     def _unauthorized_response(self, reason: str = "") -> GatewayResponse:
         """Returns a 401 response (RFC 6750, section 3). An empty `reason` means that no credential was sent."""
         scheme = "Bearer" if self._takes_bearer else "ApiKey"
-        told = f'{scheme} error="invalid_token", error_description="{reason}"' if reason else scheme
-        return GatewayResponse(401, reason or self._missing_credential_message, [("www-authenticate", told)])
+        challenge = f'{scheme} error="invalid_token", error_description="{reason}"' if reason else scheme
+        return GatewayResponse(401, reason or self._missing_credential_message, [("www-authenticate", challenge)])
 
     def _check_scopes_and_claims(self, claims: TokenClaims) -> GatewayResponse | None:
         """Returns a 403 response if a required scope or claim is missing, otherwise None."""
         if self._scopes and not token_scopes(claims).issuperset(self._scopes):
             wanted = " ".join(self._scopes)
-            told = f'Bearer error="insufficient_scope", scope="{wanted}"'
-            return GatewayResponse(403, f"this route requires the scopes: {wanted}", [("www-authenticate", told)])
+            challenge = f'Bearer error="insufficient_scope", scope="{wanted}"'
+            return GatewayResponse(403, f"this route requires the scopes: {wanted}", [("www-authenticate", challenge)])
         return self.check_claims(claims)
 
     def check_roles(self, roles: Sequence[str]) -> GatewayResponse | None:
@@ -229,8 +238,8 @@ class AuthFilter(Filter):
 
     def claim_header_lines(self, claims: TokenClaims) -> bytes:
         """Returns the header lines that forward claims to the upstream."""
-        told = ((header, claim_header_value(get_claim(claims, name))) for header, name in self._claim_headers)
-        return b"".join(b"%b: %b\r\n" % (header, value) for header, value in told if value is not None)
+        headers = ((header, claim_header_value(get_claim(claims, name))) for header, name in self._claim_headers)
+        return b"".join(b"%b: %b\r\n" % (header, value) for header, value in headers if value is not None)
 
 
 def _claims_of_key(name: str, key: ApiKey) -> dict[str, str]:

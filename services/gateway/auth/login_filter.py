@@ -78,8 +78,10 @@ class LoginFilter(Filter):
         if session is None:
             return None
         if len(self._sessions) >= CACHED_TOKENS_MAX:
-            del self._sessions[next(iter(self._sessions))]
-        verified = self._sessions[digest] = self._authorize(session)
+            oldest = next(iter(self._sessions))
+            del self._sessions[oldest]
+        verified = self._authorize(session)
+        self._sessions[digest] = verified
         return verified
 
     def _authorize(self, session: Session) -> _VerifiedSession:
@@ -96,7 +98,9 @@ def _is_navigation(exchange: Exchange) -> bool:
     if exchange.method != b"GET" or exchange.is_upgrade:
         return False
     mode = exchange.header(b"sec-fetch-mode")
-    return mode == b"navigate" if mode is not None else b"text/html" in (exchange.header(b"accept") or b"")
+    if mode is not None:
+        return mode == b"navigate"
+    return b"text/html" in (exchange.header(b"accept") or b"")
 
 
 async def _to_gateway_response(pending: Awaitable[LoginResponse]) -> GatewayResponse | None:

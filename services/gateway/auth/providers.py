@@ -51,11 +51,12 @@ class AuthProviders:
 
     def update(self, issuers: Mapping[str, IssuerOptions], *, takes_api_keys: bool) -> None:
         """Applies the token issuers of a new route file. Unchanged issuers keep their verification keys."""
-        before, self._issuers = self._issuers, {}
+        previous, self._issuers = self._issuers, {}
         for name, options in issuers.items():
-            kept = before.get(name)
-            same = kept is not None and kept.options == options
-            self._issuers[name] = kept if kept is not None and same else Issuer(name, options, self._net)
+            issuer = previous.get(name)
+            if issuer is None or issuer.options != options:
+                issuer = Issuer(name, options, self._net)
+            self._issuers[name] = issuer
         self._takes_api_keys = takes_api_keys
         self._changed.set()
 
@@ -91,12 +92,14 @@ class AuthProviders:
         return errors
 
     async def run(self) -> None:
+        """Keeps one refresh task running for each key document that the current routes use."""
         running: dict[Document, asyncio.Task[None]] = {}
         async with TaskScope("trust") as scope:
             while True:
                 self._changed.clear()
                 documents = self._key_documents
-                for document in [each for each in running if each not in documents]:
+                unused = [document for document in running if document not in documents]
+                for document in unused:
                     running.pop(document).cancel()
                 for document in documents:
                     if document not in running:

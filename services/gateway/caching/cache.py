@@ -16,7 +16,7 @@ from services.gateway.header_edits import HeadTransformSink
 from services.gateway.proxy.exchange import Exchange, GatewayResponse, Handler, ObservingHandler
 from services.gateway.proxy.heads import Fields, ResponseHead
 
-_SAFE = frozenset({b"OPTIONS", b"TRACE"})
+_OTHER_SAFE_METHODS = frozenset({b"OPTIONS", b"TRACE"})
 _HEADERS_IN_304 = frozenset(
     {
         b"age",
@@ -53,7 +53,7 @@ class CacheHandler:
         self.next_handler = behind
         self.watching = watching
         self.clock = clock
-        self._starts = {scheme: f"{name} {scheme}://".encode() for scheme in ("http", "https")}
+        self._key_prefixes = {scheme: f"{name} {scheme}://".encode() for scheme in ("http", "https")}
 
     def handle(self, exchange: Exchange) -> None:
         method = exchange.method
@@ -62,13 +62,15 @@ class CacheHandler:
         sender = exchange.original_client
         target = exchange.target
         if target[:1] != b"/":  # Absolute-form target.
-            target = b"/" + target.partition(b"://")[2].partition(b"/")[2]
-        key = b"%b%b%b%b" % (self._starts[sender.scheme], sender.host.lower(), sender.prefix, target)
+            _, _, authority_and_path = target.partition(b"://")
+            _, _, path = authority_and_path.partition(b"/")
+            target = b"/" + path
+        key = b"%b%b%b%b" % (self._key_prefixes[sender.scheme], sender.host.lower(), sender.prefix, target)
         if method not in (b"GET", b"HEAD"):
             if method == b"PURGE" and self.options.purges:
                 exchange.respond(GatewayResponse(200, f"purged {self.store.purge(key)} URLs"))
                 return
-            if method not in _SAFE:
+            if method not in _OTHER_SAFE_METHODS:
                 exchange.reply = HeadTransformSink(exchange.reply, partial(_invalidate_on_success, self.store, key))
             self.next_handler.handle(exchange)
             return
@@ -84,12 +86,12 @@ class CacheHandler:
             self.start_or_join_fetch(exchange, directives, key, None)
             return
         now_s = self.clock.monotonic_s()
-        use = decide_reuse(reply.policy, reply.age_s(now_s), directives)
-        if use is ReuseDecision.VALIDATED and now_s >= reply.backoff_until_s:
+        decision = decide_reuse(reply.policy, reply.age_s(now_s), directives)
+        if decision is ReuseDecision.VALIDATED and now_s >= reply.backoff_until_s:
             self.start_or_join_fetch(exchange, directives, key, reply)
             return
         self.store.counts["hit"] += 1
-        if use is ReuseDecision.REFRESHED and not self.store.fetches.get(key):
+        if decision is ReuseDecision.REFRESHED and not self.store.fetches.get(key):
             Fetch(self, key, exchange, reply, is_open=True).start(None, directives)
         self.serve_stored(exchange, directives, reply, now_s)
 
@@ -104,7 +106,7 @@ class CacheHandler:
             self.store.counts["bypass"] += 1
             self.next_handler.handle(exchange)
             return
-        # The response to one client's conditional request cannot be shared.
+        # Other requests may join an open fetch. The response to one client's conditional request cannot be shared.
         is_open = stale is not None or not demands.is_conditional
         if is_open:
             for fetch in self.store.fetches.get(key, ()):
@@ -136,24 +138,26 @@ class CacheHandler:
             exchange.reply.begin_response(head, chunks[0])
             exchange.reply.end()
             return
-        follower = FetchClient(exchange, demands)
+        client = FetchClient(exchange, demands)
         exchange.reply.begin_response(head)
         for chunk in chunks:
-            follower.write(chunk)
-        follower.end()
+            client.write(chunk)
+        client.end()
 
 
 def _adjust_response_head(part: StatusAndRange, head: ResponseHead, length: int) -> ResponseHead:
     if part.status == 304:
-        lines = b"".join(b"%b: %b\r\n" % field for field in head.fields if field[0] in _HEADERS_IN_304)
+        lines = b"".join(b"%b: %b\r\n" % (name, value) for name, value in head.fields if name in _HEADERS_IN_304)
         return ResponseHead(304, lines, 0)
     if part.status == 416:
         lines = b"content-range: bytes */%d\r\ncontent-length: 0\r\n" % length
         return ResponseHead(416, lines, 0)
     size = part.stop - part.start
-    place = b"bytes %d-%d/%d" % (part.start, part.stop - 1, length)
+    content_range = b"bytes %d-%d/%d" % (part.start, part.stop - 1, length)
     changed = head.with_changes(
-        remove=(b"content-length",), add=((b"content-range", place), (b"content-length", b"%d" % size)), length=size
+        remove=(b"content-length",),
+        add=((b"content-range", content_range), (b"content-length", b"%d" % size)),
+        length=size,
     )
     return ResponseHead(206, changed.lines, size)
 
@@ -173,8 +177,10 @@ def _same_origin_cache_key(key: bytes, location: bytes | None) -> bytes:
     name, _, url = key.decode("latin-1").partition(" ")
     scheme, _, rest = url.partition("://")
     try:
-        found = urljoin(url, (location or b"").decode("latin-1"))
+        resolved = urljoin(url, (location or b"").decode("latin-1"))
     except ValueError:
         return b""
-    is_same_origin = found != url and found.startswith(f"{scheme}://{rest.partition('/')[0]}/")
-    return f"{name} {found}".encode("latin-1") if is_same_origin else b""
+    authority, _, _ = rest.partition("/")
+    if resolved == url or not resolved.startswith(f"{scheme}://{authority}/"):
+        return b""
+    return f"{name} {resolved}".encode("latin-1")

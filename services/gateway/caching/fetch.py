@@ -35,37 +35,39 @@ class FetchClient(Responder):
     def __init__(self, exchange: Exchange, directives: RequestDirectives, fetch: "Fetch | None" = None) -> None:
         self.exchange = exchange
         self.demands = directives
+        """The cache directives and conditions of the client's request."""
         self.is_paused = exchange.client.is_congested
         self._fetch = fetch
-        self._waiting: deque[bytes] = deque()
+        self._buffered: deque[bytes] = deque()
         self._has_ended = False
+        """Whether the response has ended while chunks are buffered. The client gets the end after those chunks."""
         exchange.responder = self
 
     def write(self, data: bytes) -> None:
         """Forwards a response body chunk to the client, or buffers it while the client is paused."""
-        if self.is_paused or self._waiting:
-            self._waiting.append(data)
+        if self.is_paused or self._buffered:
+            self._buffered.append(data)
         else:
             self.exchange.reply.write(data)
 
     def end(self) -> None:
-        if self._waiting:
+        if self._buffered:
             self._has_ended = True
         else:
             self.exchange.reply.end()
 
     def set_reading(self, *, reads: bool) -> None:
         self.is_paused = not reads
-        while self._waiting and not self.is_paused:
-            self.exchange.reply.write(self._waiting.popleft())
-        if self._has_ended and not self._waiting:
+        while self._buffered and not self.is_paused:
+            self.exchange.reply.write(self._buffered.popleft())
+        if self._has_ended and not self._buffered:
             self._has_ended = False
             self.exchange.reply.end()
         elif self._fetch is not None:
             self._fetch.update_flow_control()
 
     def cancel(self) -> None:
-        self._waiting.clear()
+        self._buffered.clear()
         self._has_ended = False
         if self._fetch is not None:
             self._fetch.remove_client(self)
@@ -82,6 +84,7 @@ class FetchOwner(Protocol):
     store: ResponseStore
     next_handler: Handler
     watching: Sequence[ObservingHandler]
+    """The handlers that are notified when a fetch ends."""
     clock: Clock
 
     def start_or_join_fetch(
@@ -93,7 +96,11 @@ class FetchOwner(Protocol):
 
 
 class Fetch:
-    """One upstream request made by the cache, whose response may serve several clients."""
+    """One upstream request made by the cache, whose response may serve several clients.
+
+    A fetch waits for the response head, then forwards the body, and then has ended. It ends as soon as the head arrives
+    if the stale response can be served instead. A background fetch refreshes the cache, and starts without clients.
+    """
 
     port = 0
     is_congested = False
@@ -114,24 +121,33 @@ class Fetch:
         self._store = cache.store
         self._key = key
         self._stale = stale
-        self._followers: list[FetchClient] = []
+        self._clients: list[FetchClient] = []
+        """The clients that wait for the response, including the leader."""
         self._leader: FetchClient | None = None
         """The client whose request and cookies were sent upstream. Only it receives private response headers."""
         resource = cache.store.resources.peek(key)
-        self._varies = resource.vary_headers if resource is not None else ()
+        self._vary_headers = resource.vary_headers if resource is not None else ()
         """The header names in the response's Vary header, or the cached resource's until the head arrives."""
-        self._lines = original.lines
-        self._selected = selecting_header_values(self._varies, original.lines)
+        self._request_lines = original.lines
+        self._variant = selecting_header_values(self._vary_headers, original.lines)
+        """The request's values of the Vary headers. Only requests with the same values can share the response."""
         self._is_open = is_open and (resource is None or resource.is_shared)
+        """Whether further clients may join."""
         self._head: ResponseHead | None = None
+        """The upstream's response head, or None until it is forwarded."""
         self._client_head: ResponseHead | None = None
+        """The same head with the Cache-Status header."""
         self._policy: ReusePolicy | None = None
+        """The response's reuse policy. It is None before the head arrives, and if the response must not be stored."""
         self._chunks: list[bytes] | None = None
         """The response body chunks received so far, or None unless the response may be cached."""
         self._size = 0
         self._has_ended = False
-        self._begun_s = self._at_s = cache.clock.monotonic_s()
-        self._timer: asyncio.TimerHandle | None = None
+        self._request_s = cache.clock.monotonic_s()
+        self._response_s = self._request_s
+        """The monotonic time at which the response head arrived, once it has."""
+        self._background_timer: asyncio.TimerHandle | None = None
+        """The timer that checks the timeout of a background fetch. It is None if a client started the fetch."""
         self._is_authenticated = bool(original.principal) or original.head.has_any(CREDENTIAL_HEADERS)
         self._has_cookie = original.header(b"cookie") is not None
         self._exchange = self._build_upstream_request(original)
@@ -153,7 +169,7 @@ class Fetch:
         self._store.fetches[self._key].append(self)
         if exchange is not None:
             self._leader = FetchClient(exchange, directives, self)
-            self._followers.append(self._leader)
+            self._clients.append(self._leader)
         else:
             self._poll_timeout()
         self._cache.next_handler.handle(self._exchange)
@@ -163,36 +179,41 @@ class Fetch:
             self._is_open
             and not self.is_outdated
             and exchange.method == self._exchange.method
-            and selecting_header_values(self._varies, exchange.lines) == self._selected
+            and selecting_header_values(self._vary_headers, exchange.lines) == self._variant
         )
 
     def join(self, exchange: Exchange, demands: RequestDirectives) -> None:
         """Adds a client and replays the response received so far."""
-        follower = FetchClient(exchange, demands, self)
-        self._followers.append(follower)
+        client = FetchClient(exchange, demands, self)
+        self._clients.append(client)
         if self._client_head is not None:
-            exchange.reply.begin_response(self._head_for_client(follower))
+            exchange.reply.begin_response(self._head_for_client(client))
             for chunk in self._chunks or ():
-                follower.write(chunk)
+                client.write(chunk)
 
-    # Called by followers.
+    # Called by clients.
 
     def update_flow_control(self) -> None:
         """Reads a cacheable response at the rate of the fastest client, and any other at the rate of the slowest."""
-        paused = [follower.is_paused for follower in self._followers]
-        self.is_congested = any(paused) if self._chunks is None else bool(paused) and all(paused)
+        paused = [client.is_paused for client in self._clients]
+        is_cacheable = self._chunks is not None
+        if is_cacheable:
+            self.is_congested = bool(paused) and all(paused)
+        else:
+            self.is_congested = any(paused)
         if self._exchange.responder is not None and not self._has_ended:
             self._exchange.responder.set_reading(reads=not self.is_congested)
 
-    def remove_client(self, follower: FetchClient) -> None:
-        if follower in self._followers:
-            self._followers.remove(follower)
-        if self._followers:
+    def remove_client(self, client: FetchClient) -> None:
+        if client in self._clients:
+            self._clients.remove(client)
+        if self._clients:
             self.update_flow_control()
         else:
             self._cancel()
 
     def check_timeout(self, original: Exchange | None = None) -> None:
+        """Times out an idle upstream request. If it is active, copies its activity time to the request `original`."""
         exchange = self._exchange
         if self.proxy.now_s - exchange.touched_s <= exchange.timeout_s:
             if original is not None:
@@ -204,7 +225,7 @@ class Fetch:
         """Checks the timeout of a background fetch, which has no client to do so."""
         self.check_timeout()
         if not self._has_ended:
-            self._timer = asyncio.get_running_loop().call_later(self._exchange.timeout_s, self._poll_timeout)
+            self._background_timer = asyncio.get_running_loop().call_later(self._exchange.timeout_s, self._poll_timeout)
 
     # Called by the upstream.
 
@@ -215,45 +236,47 @@ class Fetch:
         """Does nothing: the request has no body."""
 
     def send_informational(self, head: ResponseHead) -> None:
-        for follower in self._followers:
-            follower.exchange.client.send_informational(head)
+        for client in self._clients:
+            client.exchange.client.send_informational(head)
 
     def begin_response(self, head: ResponseHead, data: bytes = b"") -> None:
         self._exchange.status = head.status
-        self._at_s = self._cache.clock.monotonic_s()
+        self._response_s = self._cache.clock.monotonic_s()
         stale = self._stale
         if stale is not None:
             if self._validates_stored_response(head, stale):
                 self._on_revalidated(head, stale)
                 return
             if self._should_serve_stale(stale, head.status):
-                stale.backoff_until_s = self._at_s + REVALIDATION_BACKOFF_S
-                self._store.counts["stale"] += len(self._followers)
+                stale.backoff_until_s = self._response_s + REVALIDATION_BACKOFF_S
+                self._store.counts["stale"] += len(self._clients)
                 self._serve_stored_to_all(stale)
                 return
             if self._exchange.method == b"HEAD" and head.status == 200:
                 self._store.remove_variant(self._key, stale)
-        terms = self._reuse_policy_of(head) if self._exchange.method == b"GET" else None
+        policy = self._reuse_policy_of(head) if self._exchange.method == b"GET" else None
         if self._exchange.error_reason:
-            # An error generated by the gateway applies to all followers.
+            # An error generated by the gateway applies to all clients.
             self._is_open = False
             cache_status = b"orrery; fwd=miss"
-        elif terms is None or (head.length or 0) > self._cache.options.object_bytes_max or self.is_outdated:
+        elif policy is None or (head.length or 0) > self._cache.options.object_bytes_max or self.is_outdated:
             self._detach_incompatible_clients(None)
             cache_status = b"orrery; fwd=miss"
         else:
             self._chunks = []
-            self._detach_incompatible_clients(terms)
+            self._detach_incompatible_clients(policy)
             cache_status = b"orrery; fwd=miss; stored"
         self._head = head
         self._client_head = head.with_changes(add=((b"cache-status", cache_status),))
         if data:
             self._buffer_chunk(data)
-        for follower in tuple(self._followers):
-            exchange = follower.exchange
+        for client in tuple(self._clients):
+            exchange = client.exchange
             exchange.copy_result_of(self._exchange)
-            exchange.reply.begin_response(self._head_for_client(follower), data)
-        if not self._followers and (self._policy is None or self._timer is None):
+            exchange.reply.begin_response(self._head_for_client(client), data)
+        is_background = self._background_timer is not None
+        refreshes_cache = is_background and self._policy is not None
+        if not self._clients and not refreshes_cache:
             # Deferred because the upstream is still inside its response callback.
             asyncio.get_running_loop().call_soon(self._cancel)
 
@@ -261,39 +284,40 @@ class Fetch:
         if self._has_ended:
             return  # A stale response was served instead.
         self._buffer_chunk(data)
-        for follower in tuple(self._followers):
-            follower.write(data)
+        for client in tuple(self._clients):
+            client.write(data)
 
     def end(self, trailers: Fields = ()) -> None:
         if self._has_ended:
             return
         head = self._head
-        terms = self._policy
+        policy = self._policy
         chunks = self._chunks
         self._close()
-        if head is not None and terms is not None and chunks is not None and not self.is_outdated:
-            reply = StoredResponse.from_response(
-                head, terms, split_into_chunks(b"".join(chunks)), self._at_s, self._cache.clock.wall_s()
-            )
-            self._store.put(self._key, self._lines, reply)
-        for follower in tuple(self._followers):
-            follower.end()
+        if self.is_outdated:
+            policy = None  # The resource was invalidated, so the response must not be stored.
+        if head is not None and policy is not None and chunks is not None:
+            body = split_into_chunks(b"".join(chunks))
+            reply = StoredResponse.from_response(head, policy, body, self._response_s, self._cache.clock.wall_s())
+            self._store.put(self._key, self._request_lines, reply)
+        for client in tuple(self._clients):
+            client.end()
 
     def abort(self) -> None:
         if self._has_ended:
             return
         self._close()
-        for follower in tuple(self._followers):
-            follower.exchange.reply.abort()
+        for client in tuple(self._clients):
+            client.exchange.reply.abort()
 
     def disconnect(self) -> None:
         self.abort()
 
     # Response handling.
 
-    def _head_for_client(self, follower: FetchClient) -> ResponseHead:
+    def _head_for_client(self, client: FetchClient) -> ResponseHead:
         assert self._client_head is not None
-        if follower is self._leader or self._policy is None:
+        if client is self._leader or self._policy is None:
             return self._client_head
         return self._client_head.with_changes(remove=self._policy.withheld)
 
@@ -305,7 +329,7 @@ class Fetch:
             is_authenticated=self._is_authenticated,
             has_cookie=self._has_cookie,
             wall_s=cache.clock.wall_s(),
-            response_delay_s=self._at_s - self._begun_s,
+            response_delay_s=self._response_s - self._request_s,
             stale_s=cache.options.stale_s,
         )
 
@@ -315,55 +339,58 @@ class Fetch:
             return True
         if self._exchange.method != b"HEAD" or head.status != 200 or stale.head.status != 200:
             return False
-        same = (b"etag", b"last-modified", b"content-length")
-        return all(value == stale.head.get(name) for name, value in head.fields if name in same)
+        compared = (b"etag", b"last-modified", b"content-length")
+        return all(value == stale.head.get(name) for name, value in head.fields if name in compared)
 
     def _should_serve_stale(self, stale: StoredResponse, status: int) -> bool:
         is_failure = status in FAILURES and stale.head.status not in FAILURES
-        return is_failure and may_serve_stale(stale.policy, stale.age_s(self._at_s))
+        return is_failure and may_serve_stale(stale.policy, stale.age_s(self._response_s))
 
     def _on_revalidated(self, head: ResponseHead, stale: StoredResponse) -> None:
         merged = stale.merge_validation_head(head)
-        terms = self._reuse_policy_of(merged)
+        policy = self._reuse_policy_of(merged)
         reply = StoredResponse.from_response(
-            merged, terms or stale.policy, stale.chunks, self._at_s, self._cache.clock.wall_s()
+            merged, policy or stale.policy, stale.chunks, self._response_s, self._cache.clock.wall_s()
         )
         self._store.remove_variant(self._key, stale)
-        if terms is None or self.is_outdated:
+        if policy is None or self.is_outdated:
             self._detach_incompatible_clients(None)
         else:
-            self._store.put(self._key, self._lines, reply)
-            self._detach_incompatible_clients(terms)
-        self._store.counts["validated"] += len(self._followers)
-        self._serve_stored_to_all(reply, [field for field in head.fields if field[0] in reply.policy.withheld])
+            self._store.put(self._key, self._request_lines, reply)
+            self._detach_incompatible_clients(policy)
+        self._store.counts["validated"] += len(self._clients)
+        leader_headers = [(name, value) for name, value in head.fields if name in reply.policy.withheld]
+        self._serve_stored_to_all(reply, leader_headers)
 
-    def _serve_stored_to_all(self, reply: StoredResponse, for_the_leader: Fields = ()) -> None:
+    def _serve_stored_to_all(self, reply: StoredResponse, leader_headers: Fields = ()) -> None:
         self._close()
-        followers, self._followers = self._followers, []
-        for follower in followers:
-            more = for_the_leader if follower is self._leader else ()
-            self._cache.serve_stored(follower.exchange, follower.demands, reply, self._at_s, more)
+        clients, self._clients = self._clients, []
+        for client in clients:
+            private_headers = leader_headers if client is self._leader else ()
+            self._cache.serve_stored(client.exchange, client.demands, reply, self._response_s, private_headers)
 
-    def _detach_incompatible_clients(self, terms: ReusePolicy | None) -> None:
-        """Restarts the requests of clients that cannot use this response: all but the first if it is not shareable,
+    def _detach_incompatible_clients(self, policy: ReusePolicy | None) -> None:
+        """Restarts the requests of clients that cannot use this response: all but the leader if it is not shareable,
         otherwise those that need another variant.
         """
-        others = [each for each in self._followers if each is not self._leader]
-        self._policy = terms
-        if terms is None or not terms.is_shareable:
+        others = [client for client in self._clients if client is not self._leader]
+        self._policy = policy
+        if policy is None or not policy.is_shareable:
             if self._is_open and others:  # Only matters if others were waiting.
                 self._store.disable_request_collapsing(self._key)
             self._is_open = False
         else:
-            self._varies = terms.varies
-            self._selected = selecting_header_values(self._varies, self._lines)
+            self._vary_headers = policy.varies
+            self._variant = selecting_header_values(self._vary_headers, self._request_lines)
             others = [
-                each for each in others if selecting_header_values(self._varies, each.exchange.lines) != self._selected
+                client
+                for client in others
+                if selecting_header_values(self._vary_headers, client.exchange.lines) != self._variant
             ]
-        for follower in others:
-            self._followers.remove(follower)
-            follower.exchange.responder = None
-            self._cache.start_or_join_fetch(follower.exchange, follower.demands, self._key, None)
+        for client in others:
+            self._clients.remove(client)
+            client.exchange.responder = None
+            self._cache.start_or_join_fetch(client.exchange, client.demands, self._key, None)
 
     def _buffer_chunk(self, data: bytes) -> None:
         if self._chunks is None:
@@ -390,10 +417,10 @@ class Fetch:
     def _close(self) -> None:
         self._has_ended = True
         self._stop_buffering()
-        for each in self._cache.watching:
-            each.on_request_end(self._exchange, self._exchange.status)
-        if self._timer is not None:
-            self._timer.cancel()
+        for handler in self._cache.watching:
+            handler.on_request_end(self._exchange, self._exchange.status)
+        if self._background_timer is not None:
+            self._background_timer.cancel()
         fetches = self._store.fetches[self._key]
         if self in fetches:
             fetches.remove(self)

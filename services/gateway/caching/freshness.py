@@ -94,30 +94,38 @@ def compute_reuse_policy(
     if date_s is None:
         date_s = int(wall_s)
     fresh_s = _freshness_lifetime_s(directives, {} if is_targeted else fields, date_s)
-    if not fresh_s and (b"public" not in directives or (b"etag" not in fields and b"last-modified" not in fields)):
+    has_validator = b"etag" in fields or b"last-modified" in fields
+    can_be_revalidated = b"public" in directives and has_validator
+    if not fresh_s and not can_be_revalidated:
         return None
     # Servers often set Expires on all responses, including personalized ones.
     is_explicitly_shared = any(name in directives for name in (b"public", b"s-maxage", b"max-age"))
     if has_cookie and not is_explicitly_shared:
         return None
     # A non-numeric Age is ignored, and the first of several applies (RFC 9111, 5.1).
-    age_header_s = parse_seconds(fields.get(b"age", b"").partition(b",")[0]) or 0
+    first_age, _, _ = fields.get(b"age", b"").partition(b",")
+    age_header_s = parse_seconds(first_age) or 0
     refresh_s = error_s = 0
-    if not must_validate and b"must-revalidate" not in directives and b"proxy-revalidate" not in directives:
+    forbids_stale = must_validate or b"must-revalidate" in directives or b"proxy-revalidate" in directives
+    if not forbids_stale:
         refresh_s = parse_seconds(directives.get(b"stale-while-revalidate", b"")) or 0
-        found_s = parse_seconds(directives.get(b"stale-if-error", b""))
-        if found_s is not None:
-            error_s = found_s
+        stale_if_error_s = parse_seconds(directives.get(b"stale-if-error", b""))
+        if stale_if_error_s is not None:
+            error_s = stale_if_error_s
         elif fresh_s and b"s-maxage" not in directives:  # s-maxage also forbids stale use by default.
             error_s = stale_s
+    initial_age_s = max(0, wall_s - date_s, age_header_s + response_delay_s)
+    vary = fields.get(b"vary", b"")
+    if not is_explicitly_shared:
+        vary += b", cookie"
     return ReusePolicy(
-        max(0, wall_s - date_s, age_header_s + response_delay_s),
+        initial_age_s,
         fresh_s,
         refresh_s,
         error_s,
         must_validate,
         _PRIVATE_HEADERS | private | no_cache,
-        parse_vary(fields.get(b"vary", b"") + (b"" if is_explicitly_shared else b", cookie")),
+        parse_vary(vary),
     )
 
 
@@ -133,7 +141,9 @@ def decide_reuse(policy: ReusePolicy, age_s: float, request: RequestDirectives) 
     if remaining_s + policy.refresh_s > 0:
         return ReuseDecision.REFRESHED
     # Directives that forbid stale responses override the client's max-stale.
-    return ReuseDecision.FRESH if policy.error_s and remaining_s + request.stale_s_max > 0 else ReuseDecision.VALIDATED
+    if policy.error_s and remaining_s + request.stale_s_max > 0:
+        return ReuseDecision.FRESH
+    return ReuseDecision.VALIDATED
 
 
 def may_serve_stale(policy: ReusePolicy, age_s: float) -> bool:
@@ -153,4 +163,5 @@ def _freshness_lifetime_s(directives: Directives, fields: Mapping[bytes, bytes],
     for name in (b"s-maxage", b"max-age"):
         if name in directives:
             return parse_seconds(directives[name]) or 0  # An invalid value means stale (RFC 9111, 4.2.1).
-    return max(0, (parse_http_date(fields.get(b"expires", b"")) or 0) - date_s)
+    expires_s = parse_http_date(fields.get(b"expires", b"")) or 0
+    return max(0, expires_s - date_s)

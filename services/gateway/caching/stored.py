@@ -32,10 +32,10 @@ class StoredResponse:
         self.at_s = at_s
         self.backoff_until_s = 0.0
         """The monotonic time in seconds until which revalidation is suspended after an upstream failure."""
-        self.validators = Validators(
-            head.get(b"etag"), head.get(b"last-modified"), parse_http_date(head.get(b"date") or b"") or 0
-        )
+        date_s = parse_http_date(head.get(b"date") or b"") or 0
+        self.validators = Validators(head.get(b"etag"), head.get(b"last-modified"), date_s)
         self._age = -1
+        """The Age header in `_aged_head`, in seconds, or -1 until that head has been built."""
         self._aged_head = head
 
     @property
@@ -58,24 +58,27 @@ class StoredResponse:
         """Returns the stored head updated from a validation response (RFC 9111, 3.2). The old Date is
         always dropped.
         """
-        fields = [field for field in head.fields if field[0] != b"content-length"]
-        return self.head.with_changes(remove={b"date", *(name for name, _ in fields)}, add=fields)
+        fields = [(name, value) for name, value in head.fields if name != b"content-length"]
+        replaced = {name for name, _ in fields}
+        return self.head.with_changes(remove=replaced | {b"date"}, add=fields)
 
     @classmethod
     def from_response(
         cls, head: ResponseHead, terms: ReusePolicy, pieces: Sequence[bytes], at_s: float, wall_s: float
     ) -> Self:
-        return cls(_strip_head_for_cache(head, terms, sum(map(len, pieces)), wall_s), terms, pieces, at_s)
+        length = sum(map(len, pieces))
+        stored_head = _strip_head_for_cache(head, terms, length, wall_s)
+        return cls(stored_head, terms, pieces, at_s)
 
 
-def _strip_head_for_cache(head: ResponseHead, terms: ReusePolicy, length: int, wall_s: float) -> ResponseHead:
+def _strip_head_for_cache(head: ResponseHead, policy: ReusePolicy, length: int, wall_s: float) -> ResponseHead:
     """Returns the response head to cache: without Age and withheld headers, with Date and Content-Length."""
     add: list[tuple[bytes, bytes]] = []
     if head.get(b"date") is None:
         add.append((b"date", http_date(int(wall_s)).encode()))  # RFC 9110, 6.6.1
     if not has_no_body(head.status):
         add.append((b"content-length", b"%d" % length))
-    return head.with_changes(remove=terms.withheld | {b"age", b"content-length"}, add=add, length=length)
+    return head.with_changes(remove=policy.withheld | {b"age", b"content-length"}, add=add, length=length)
 
 
 def split_into_chunks(body: bytes) -> Sequence[bytes]:
@@ -94,6 +97,7 @@ class CachedResource:
         self._varies: list[tuple[bytes, ...]] = []
         """The distinct Vary values of the variants, newest last."""
         self._replies: dict[tuple[tuple[bytes, ...], tuple[bytes | None, ...]], StoredResponse] = {}
+        """The variants, oldest first, by the names in their Vary header and their request's values of those headers."""
         self._only: StoredResponse | None = None
         """The resource's only stored response if that has no Vary header; otherwise None."""
         self.is_shared = True
@@ -131,11 +135,13 @@ class CachedResource:
         self._rebuild_vary_index()
 
     def remove(self, reply: StoredResponse) -> None:
-        for key, each in tuple(self._replies.items()):
-            if each is reply:
+        for key, variant in tuple(self._replies.items()):
+            if variant is reply:
                 del self._replies[key]
         self._rebuild_vary_index()
 
     def _rebuild_vary_index(self) -> None:
-        self._varies = [each for each in self._varies if any(each == names for names, _ in self._replies)]
-        self._only = next(iter(self._replies.values())) if self._varies == [()] else None
+        in_use = {names for names, _ in self._replies}
+        self._varies = [names for names in self._varies if names in in_use]
+        has_no_vary = self._varies == [()]
+        self._only = next(iter(self._replies.values())) if has_no_vary else None

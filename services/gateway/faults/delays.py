@@ -39,7 +39,9 @@ class LateRequest(Relay):
         exchange = self.exchange
         if self._body is None:
             return
-        if exchange.authorize_again is None or (rejection := exchange.authorize_again(exchange)) is None:
+        # The credential may have been revoked during the delay.
+        rejection = None if exchange.authorize_again is None else exchange.authorize_again(exchange)
+        if rejection is None:
             self._forward_buffered()
             return
         self._body = None
@@ -52,7 +54,8 @@ class LateRequest(Relay):
     def _forward_buffered(self) -> None:
         body, self._body = self._body, None
         if body is not None:
-            self.forwarded.chunks += [body.getvalue()] if body.tell() else []
+            if body.tell():
+                self.forwarded.chunks.append(body.getvalue())
             self.forward()
             if not self.has_client:
                 self._poll_timeout()
@@ -68,7 +71,8 @@ class LateRequest(Relay):
         self._body.writelines(chunks)
         chunks.clear()
         is_too_large = max(self._held_bytes, self.exchange.head.length or 0) > DELAYED_BYTES_MAX
-        if is_too_large or (size and self.proxy.held_bytes > HELD_BYTES_MAX):
+        exceeds_proxy_limit = size > 0 and self.proxy.held_bytes > HELD_BYTES_MAX
+        if is_too_large or exceeds_proxy_limit:
             self.fault.withdraw()
             self._forward_buffered()
 
@@ -76,15 +80,20 @@ class LateRequest(Relay):
         if not self.has_client:
             return
         self.has_client = False
-        if self._body is not None:
-            if not self.exchange.has_ended:
+        is_delayed = self._body is not None
+        is_complete = self.exchange.has_ended
+        if is_delayed:
+            if not is_complete:
                 self._body = None
                 self.fault.withdraw()
                 self.on_forwarding_end()
-        elif self.request.fault is None or self.forwarded.status or not self.exchange.has_ended:
-            self.stop_forwarding()
+            return
+        has_fault = self.request.fault is not None
+        awaits_response = not self.forwarded.status
+        if has_fault and is_complete and awaits_response:
+            self._poll_timeout()  # The request continues without its client.
         else:
-            self._poll_timeout()
+            self.stop_forwarding()
 
     def _poll_timeout(self) -> None:
         """Checks the route's timeout, which is otherwise the task of the client's connection."""

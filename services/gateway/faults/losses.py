@@ -30,8 +30,10 @@ class LostResponse(Relay):
     """
 
     def on_head(self, head: ResponseHead, data: bytes) -> None:
-        if data or not (head.get(b"content-type") or b"").startswith(CONTENT_TYPE):
-            self.limit_stream()  # A gRPC server may send its headers before it processes the call.
+        # A gRPC server may send its headers before it processes the call, so only data starts the wait for its end.
+        content_type = head.get(b"content-type") or b""
+        if data or not content_type.startswith(CONTENT_TYPE):
+            self.limit_stream()
 
     def on_data(self, data: bytes) -> None:
         self.limit_stream()
@@ -99,7 +101,8 @@ class TruncatedResponse(Relay):
 
     def _cut(self) -> None:
         body, self._buffered = self._buffered, None
-        if body and (half := bytes(body[: len(body) // 2])):
+        half = bytes(body[: len(body) // 2]) if body else b""
+        if half:
             super().on_data(half)
         if not self.has_client:
             return

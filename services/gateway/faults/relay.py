@@ -38,6 +38,7 @@ class Relay(Responder, Downstream):
         self.is_forwarding = False
         """Whether the handler is serving the copy. Afterwards its connection may serve another request."""
         self._head_status = 0
+        """The status in the upstream's response head, or 0 until it arrives."""
         self._is_upstream_full = False
         self._is_body_paused = False
         self._stream_timer: asyncio.TimerHandle | None = None
@@ -68,9 +69,7 @@ class Relay(Responder, Downstream):
                 self.forwarded.responder.cancel()
             self._finish_forwarding()
 
-    def limit_stream(
-        self,
-    ) -> None:
+    def limit_stream(self) -> None:
         """Calls `on_stream_timeout` unless the response ends soon after the first call. A tunnel never does."""
         if self._stream_timer is None and self.is_forwarding:
             wait_s = 0.0 if self.forwarded.status == 101 else STREAM_WAIT_S

@@ -65,6 +65,7 @@ class ClientStream:
         self._credit = 0
         """Window bytes to return to the client once the responder has consumed the data."""
         self._touched_s = connection.proxy.now_s
+        """The time in seconds of the client's last activity on the stream."""
 
     @property
     def port(self) -> int:
@@ -74,30 +75,31 @@ class ClientStream:
 
     def on_headers(self, block: HeaderBlock, *, ended: bool) -> None:
         limits = self.proxy.limits
-        request = block.memo
-        refusal = None
+        request = block.memo  # The result of parsing an identical header block, if there was one.
+        rejection = None
         if block.oversize:
-            refusal = GatewayResponse(431, f"the request's head is larger than {limits.header_bytes_max} bytes")
+            rejection = GatewayResponse(431, f"the request's head is larger than {limits.header_bytes_max} bytes")
         elif not isinstance(request, Http2Request):
             try:
                 request = block.memo = Http2Request(block, limits)
             except HttpError as error:
-                refusal = GatewayResponse(error.status, error.message)
+                rejection = GatewayResponse(error.status, error.message)
         if isinstance(request, Http2Request):
             exchange = Exchange(self, request.method, request.target, request.head)
             exchange.is_upgrade = request.is_websocket
         else:
-            kind = [field for field in block.fields if field[0] == b"content-type"]  # gRPC needs its own status.
-            exchange = Exchange(self, b"", b"", RequestHead(kind))
+            # The rejection of a gRPC call needs a gRPC status, so the content type is retained.
+            content_types = [(name, value) for name, value in block.fields if name == b"content-type"]
+            exchange = Exchange(self, b"", b"", RequestHead(content_types))
         exchange.version = b"2"
-        exchange.has_body = not (ended or exchange.is_upgrade) and exchange.head.length != 0
         exchange.has_ended = ended or exchange.is_upgrade
+        exchange.has_body = not exchange.has_ended and exchange.head.length != 0
         exchange.touched_s = self._touched_s
         self._exchange = exchange
-        if refusal is None:
+        if rejection is None:
             self.proxy.dispatch(exchange)
         else:
-            self.proxy.reject(exchange, refusal)
+            self.proxy.reject(exchange, rejection)
 
     def on_data(self, data: bytes, credit: int, *, ended: bool, trailers: Fields = ()) -> None:
         exchange = self._exchange
@@ -174,18 +176,21 @@ class ClientStream:
         limits = self.proxy.limits
         silent_s = now_s - self._touched_s
         if exchange is None and self._stream.end_sent:
+            # The response is complete, but the client has not ended its request.
             if silent_s > LINGER_S:
                 self._http2.reset_stream(self._stream, Http2ErrorCode.NO_ERROR)  # RFC 9113, 8.1
                 self._connection.schedule_flush(0)
                 self._finish()
         elif self.is_congested or exchange is None:
+            # The response waits for the client to read it.
             if silent_s > self.proxy.write_s_max:
                 self._cancel()
         elif not (exchange.has_ended or exchange.status or self._credit):
-            # A gRPC call may legitimately send little data for a long time.
-            if silent_s > limits.receive_s_max or (
-                exchange.is_body_stalled(now_s, limits.receive_s_max) and not exchange.is_grpc_call
-            ):
+            # The gateway waits for the request body. A gRPC call may legitimately send little data for a long time.
+            is_too_slow = silent_s > limits.receive_s_max
+            if not is_too_slow:
+                is_too_slow = exchange.is_body_stalled(now_s, limits.receive_s_max) and not exchange.is_grpc_call
+            if is_too_slow:
                 self._reject(408, "the request's body took too long to arrive")
         elif exchange.status == 101:
             if min(silent_s, now_s - exchange.touched_s) > TUNNEL_IDLE_S_MAX:
@@ -250,7 +255,8 @@ class ClientStream:
             self.proxy.on_response_start(exchange, head, data)
         if exchange.is_upgrade:
             head = to_connect_response(head)
-            exchange.status = head.status if head.status != 200 else 101
+            # HTTP/2 accepts a tunnel with 200, but the other stages recognize a tunnel by 101.
+            exchange.status = 101 if head.status == 200 else head.status
         if not self._stream.closed:
             added = encode_headers(parse_header_lines(exchange.reply_lines)) if exchange.reply_lines else b""
             if exchange.reply_id:
@@ -334,7 +340,7 @@ class Http2DownstreamConnection(Http2Protocol):
         self.port = 0
         self.is_trusted = False
         self.certificate_name = ""
-        self._busy_s = proxy.now_s
+        self._last_busy_s = proxy.now_s
         """The last time, in seconds, at which the connection had an open request."""
         self.streams_with_data: dict[ClientStream, None] = {}
         """Streams with body data not yet forwarded. It is forwarded after the entire read has been parsed, so that
@@ -371,10 +377,10 @@ class Http2DownstreamConnection(Http2Protocol):
 
     def check_timeouts(self, now_s: float) -> None:
         if self.http2.streams:
-            self._busy_s = now_s
+            self._last_busy_s = now_s
             for client in self._client_streams():
                 client.check_timeouts(now_s)
-        elif now_s - self._busy_s > self.proxy.limits.idle_s_max:
+        elif now_s - self._last_busy_s > self.proxy.limits.idle_s_max:
             self.drain()
 
     def flush_and_close(self) -> None:
@@ -413,7 +419,8 @@ class Http2DownstreamConnection(Http2Protocol):
                 if isinstance(owner, ClientStream):
                     _dispatch_event(owner, event)
         while self.streams_with_data:
-            self.streams_with_data.popitem()[0].forward_body()
+            client, _ = self.streams_with_data.popitem()
+            client.forward_body()
         if self.draining:
             self.close_if_drained()
 

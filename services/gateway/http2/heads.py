@@ -27,6 +27,9 @@ _TARGET = re.compile(rb"/[!\x22$-~]*").fullmatch
 _CONTROL = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]").search
 _TE_TRAILERS = encode_headers([(b"te", b"trailers")])
 _REQUEST_ID_NAME = encode_headers([(REQUEST_ID, b"")])[:-1]
+"""The encoded X-Request-Id field up to the length of its value."""
+_COLON = ord(":")
+"""The first byte of a pseudo-header's name."""
 _REQUEST_ID_LINE = REQUEST_ID + b": "
 _SHORT_STRING_BYTES_MAX = 126
 """The longest HPACK string whose length takes one byte (RFC 7541, 5.2)."""
@@ -41,19 +44,19 @@ class Http2Request:
         """Parses the header block of a request. Raises HttpError if the request cannot be forwarded."""
         pseudo: dict[bytes, bytes] = {}
         hosts: list[bytes] = []
-        cookies = 0
+        cookie_count = 0
         fields: list[Field] = []
         for name, value in block.fields:
             if _CONTROL(value):
                 raise HttpError(400, "a control character in a header field")
-            if name[0] == 0x3A:
+            if name[0] == _COLON:
                 pseudo[name] = value
             elif name == b"host":
                 hosts.append(value)
             elif _TOKEN(name):
                 fields.append((name, value))
                 if name == b"cookie":
-                    cookies += 1
+                    cookie_count += 1
             else:
                 raise HttpError(400, "a malformed name of a header field")
         self.method = pseudo[b":method"]
@@ -72,7 +75,7 @@ class Http2Request:
             raise HttpError(414, "the request target is too long")
         if not _TARGET(self.target):
             raise HttpError(400, "the path is malformed")
-        if len(fields) - cookies > limits.headers_max:
+        if len(fields) - cookie_count > limits.headers_max:
             raise HttpError(431, "the request has too many header fields")
         authorities = [value for value in (pseudo.get(b":authority"), *hosts) if value is not None]
         if len({value.lower() for value in authorities}) != 1:
@@ -124,10 +127,10 @@ def encode_request(
     is_websocket: bool = False,
 ) -> bytes:
     """Returns the HPACK header block of an upstream request. `lines` holds its headers in HTTP/1.1 format."""
-    unique = b""
+    request_id_field = b""
     if lines.startswith(_REQUEST_ID_LINE):
         line, _, lines = lines.partition(b"\r\n")
-        unique = encode_request_id(line[len(_REQUEST_ID_LINE) :].strip())
+        request_id_field = encode_request_id(line[len(_REQUEST_ID_LINE) :].strip())
     encode_lines = _encode_request_lines if len(lines) <= CACHE_KEY_BYTES_MAX else _encode_request_lines.__wrapped__
     pseudo = [(b":method", method), (b":scheme", scheme), (b":authority", host), (b":path", target)]
     if is_websocket:
@@ -135,7 +138,9 @@ def encode_request(
     block = encode_headers(pseudo) + encode_lines(lines)
     if length is not None:
         block += encode_headers([(b"content-length", b"%d" % length)])
-    return (block + _TE_TRAILERS if takes_trailers else block) + unique
+    if takes_trailers:
+        block += _TE_TRAILERS
+    return block + request_id_field
 
 
 @lru_cache(maxsize=1024)
@@ -145,14 +150,17 @@ def _encode_request_lines(lines: bytes) -> bytes:
 
 def parse_response_head(block: HeaderBlock, method: bytes, *, ended: bool) -> ResponseHead:
     """Returns the head of an upstream's response to a `method` request. `ended` means that no body follows."""
-    known = block.memo
-    if not isinstance(known, ResponseHead):
+    head = block.memo
+    if not isinstance(head, ResponseHead):
+        _, status = block.fields[0]  # `:status` is the only pseudo-header of a response.
         lines = b"".join(b"%b: %b\r\n" % field for field in block.fields[1:])
-        known = block.memo = ResponseHead(int(block.fields[0][1]), lines, block.content_length)
-    has_no_body = method == b"HEAD" or known.status in (204, 304)
-    if not (ended or has_no_body) or known.length == 0:
-        return known
-    lines = known.lines
-    if known.length is None and not has_no_body:
+        head = ResponseHead(int(status), lines, block.content_length)
+        block.memo = head
+    has_no_body = method == b"HEAD" or head.status in (204, 304)
+    body_follows = not ended and not has_no_body
+    if body_follows or head.length == 0:
+        return head
+    lines = head.lines
+    if head.length is None and not has_no_body:
         lines += b"content-length: 0\r\n"  # HTTP/1.1 clients do not see END_STREAM.
-    return ResponseHead(known.status, lines, 0)
+    return ResponseHead(head.status, lines, 0)

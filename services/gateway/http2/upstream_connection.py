@@ -44,15 +44,15 @@ class UpstreamStream:
     __slots__ = (
         "_connection",
         "_counts_as_success",
-        "_due_s",
         "_exchange",
-        "_has_begun",
+        "_has_response_begun",
         "_http2",
-        "_is_call",
-        "_is_holding",
+        "_is_body_paused",
+        "_is_grpc_call",
         "_is_tunnel",
         "_sent",
         "_sent_bytes",
+        "_slow_after_s",
         "_stream",
         "_unreturned_window_bytes",
         "server",
@@ -65,9 +65,10 @@ class UpstreamStream:
         self._connection = connection
         self._http2 = connection.http2
         self._exchange: Exchange | None = exchange
-        self._is_call = exchange.is_grpc_call or isinstance(exchange.reply, GrpcWebTranslator)
-        self._has_begun = False
-        self._is_holding = False
+        """The exchange that the stream serves, or None after the stream has been released."""
+        self._is_grpc_call = exchange.is_grpc_call or isinstance(exchange.reply, GrpcWebTranslator)
+        self._has_response_begun = False
+        self._is_body_paused = False
         """Whether reading of the client's request body is paused."""
         self._unreturned_window_bytes = 0
         """Window bytes to return to the server once the client is no longer congested."""
@@ -78,7 +79,8 @@ class UpstreamStream:
         self._counts_as_success = True
         """Whether the request will still be recorded as a success in the upstream server's health statistics."""
         slow_ms = connection.upstream.spec.slow_ms
-        self._due_s = exchange.client.proxy.clock.monotonic_s() + slow_ms / 1000 if slow_ms else None
+        self._slow_after_s = exchange.client.proxy.clock.monotonic_s() + slow_ms / 1000 if slow_ms else None
+        """The monotonic time after which a response head counts as a failure, or None if there is no such limit."""
         is_websocket = exchange.is_upgrade and exchange.protocol.lower() == b"websocket"
         self._is_tunnel = is_websocket and self._http2.peer.takes_extended_connect
         if self._is_tunnel:
@@ -90,7 +92,7 @@ class UpstreamStream:
             exchange.upstream_target,
             exchange.lines,
             None if isinstance(exchange.reply, GrpcWebTranslator) else exchange.head.length,
-            takes_trailers=self._is_call or exchange.header(b"te") == b"trailers",
+            takes_trailers=self._is_grpc_call or exchange.header(b"te") == b"trailers",
             is_websocket=self._is_tunnel,
         )
         self._stream = self._http2.open_stream(block, ends=not (exchange.has_body or self._is_tunnel))
@@ -108,9 +110,9 @@ class UpstreamStream:
 
     def on_request_body(self, exchange: Exchange) -> None:
         stream = self._stream
-        pieces = exchange.chunks
-        data = pieces[0] if len(pieces) == 1 else b"".join(pieces)
-        pieces.clear()
+        chunks = exchange.chunks
+        data = chunks[0] if len(chunks) == 1 else b"".join(chunks)
+        chunks.clear()
         if stream.closed or stream.local_ended:
             return
         if self._sent is not None:
@@ -125,23 +127,23 @@ class UpstreamStream:
                 self._release_stream()
                 exchange.respond(GatewayResponse(400, "the body is not valid base64"))
                 return
-        trailers = (
-            forwardable_trailers(exchange.upstream_trailers()) if exchange.has_ended and exchange.trailers else None
-        )
+        trailers = None
+        if exchange.has_ended and exchange.trailers:
+            trailers = forwardable_trailers(exchange.upstream_trailers())
         ends = exchange.has_ended and not trailers and not self._is_tunnel
         if data or ends:
             self._http2.send_data(stream, data, ends=ends)
         if trailers:
             self._http2.send_headers(stream, encode_headers(trailers), ends=True)
         self._connection.schedule_flush(len(data))
-        if stream.queued_bytes > QUEUE_HIGH_BYTES and not self._is_holding:
-            self._is_holding = True
+        if stream.queued_bytes > QUEUE_HIGH_BYTES and not self._is_body_paused:
+            self._is_body_paused = True
             exchange.client.set_body_paused(True)
 
     def set_reading(self, *, reads: bool) -> None:
         if reads and self._unreturned_window_bytes:
-            owed, self._unreturned_window_bytes = self._unreturned_window_bytes, 0
-            self._http2.consume(self._stream, owed)
+            credit, self._unreturned_window_bytes = self._unreturned_window_bytes, 0
+            self._http2.consume(self._stream, credit)
             self._connection.schedule_flush(0)
 
     def cancel(self) -> None:
@@ -174,10 +176,10 @@ class UpstreamStream:
             return
         if self._is_tunnel:
             head = to_upgrade_response(head, exchange.header(b"sec-websocket-key"))
-        self._has_begun = True
+        self._has_response_begun = True
         self._sent = None
         exchange.touched_s = exchange.client.proxy.now_s
-        if self._due_s is not None and exchange.client.proxy.clock.monotonic_s() > self._due_s:
+        if self._slow_after_s is not None and exchange.client.proxy.clock.monotonic_s() > self._slow_after_s:
             self._counts_as_success = False
             self._upstream.record_failure(self.server)
         exchange.reply.begin_response(head, data)
@@ -203,7 +205,8 @@ class UpstreamStream:
             return
         self._release_stream()
         fields = trailers.fields if trailers is not None else ()
-        if self._is_call and (status := http_status(fields)) is not None:
+        status = http_status(fields) if self._is_grpc_call else None
+        if status is not None:
             exchange.status = status
             if status in (500, 503, 504):
                 self._upstream.record_failure(self.server)
@@ -211,12 +214,16 @@ class UpstreamStream:
             record = self.server.record
             record.successes += 1
             record.consecutive = 0
-        exchange.reply.end(() if fields and fields[0][0] == b":status" else fields)
+        if fields:
+            first_name, _ = fields[0]
+            if first_name == b":status":  # A trailers-only response, whose fields were forwarded as its head.
+                fields = ()
+        exchange.reply.end(fields)
 
     def on_drained(self) -> None:
         """Resumes reading the client's request body once the upstream has read most of the queued data."""
-        if self._is_holding and self._exchange is not None:
-            self._is_holding = False
+        if self._is_body_paused and self._exchange is not None:
+            self._is_body_paused = False
             self._exchange.client.set_body_paused(False)
 
     def fail(self, text: str, *, unprocessed: bool) -> None:
@@ -227,11 +234,11 @@ class UpstreamStream:
         if exchange is None:
             return
         self._release_stream()
-        if self._is_holding:
+        if self._is_body_paused:
             exchange.client.set_body_paused(False)
         if exchange.status == 101:
             exchange.reply.end()
-        elif self._has_begun:
+        elif self._has_response_begun:
             self._upstream.record_failure(self.server)
             self._upstream.fail_request(exchange, 502, "closed", text)
         elif unprocessed and self._sent is not None:
@@ -250,7 +257,7 @@ class UpstreamStream:
             self._http2.reset_stream(self._stream, Http2ErrorCode.CANCEL)
             self._connection.schedule_flush(0)
         self.server.in_flight -= 1
-        if not self._has_begun and self._connection.seconds_since_last_receive > SILENT_S_MAX:
+        if not self._has_response_begun and self._connection.seconds_since_last_receive > SILENT_S_MAX:
             self._connection.retire()  # The server may be dead, so do not send further requests here.
         self._connection.on_streams_changed()
 
@@ -274,6 +281,7 @@ class Http2UpstreamConnection(Http2Protocol):
         self.server = server
         self.scheme = b"http"
         self.is_leaving = False
+        """Whether the connection is retired, and closes when its last stream ends."""
         self.ready: asyncio.Future[None] = self.loop.create_future()
         """Resolved by the server's SETTINGS frame; fails with ConnectionError if the server does not speak HTTP/2."""
         self._usable = usable
@@ -305,8 +313,10 @@ class Http2UpstreamConnection(Http2Protocol):
                 self.retire()
             elif isinstance(
                 event, CompleteResponseReceived | HeadersReceived | DataReceived | StreamEnded | StreamDrained
-            ) and isinstance(event.stream.owner, UpstreamStream):
-                _dispatch_event(event.stream.owner, event)
+            ):
+                owner = event.stream.owner
+                if isinstance(owner, UpstreamStream):
+                    _dispatch_event(owner, event)
 
     def on_writable(self) -> None:
         """Does nothing: streams are notified individually."""
@@ -331,7 +341,9 @@ def _dispatch_event(
     if isinstance(event, HeadersReceived):
         if event.trailers:
             stream.on_response_end(event.block)
-        elif event.block.fields[0][1][:1] == b"1":
+            return
+        _, status = event.block.fields[0]
+        if status[:1] == b"1":
             stream.on_informational(event.block)
         else:
             stream.on_response_head(event.block, ended=event.ended)

@@ -64,15 +64,17 @@ class QuotaExchange:
         await self._kv.close()
 
     async def exchange_usage(self) -> None:
-        limits = self._limiters.shared_limiters
-        if not limits:
+        limiters = self._limiters.shared_limiters
+        if not limiters:
             return
-        reports = {
-            name: each.build_report(self._now_s(each), max(1, REPORTED_CLIENTS_MAX // len(limits)))
-            for name, each in limits.items()
-        }
+        clients_max = max(1, REPORTED_CLIENTS_MAX // len(limiters))
+        usage = {}
+        for name, limiter in limiters.items():
+            report = limiter.build_report(self._now_s(limiter), clients_max)
+            if report:
+                usage[name] = report
         try:
-            peer_usage = await self._exchange_usage({name: parts for name, parts in reports.items() if parts})
+            peer_usage = await self._exchange_usage(usage)
         except KvError as error:
             if not self.fault:
                 _log.warning(
@@ -83,11 +85,12 @@ class QuotaExchange:
         if self.fault:
             _log.info("limits are shared again")
         self.fault = ""
-        for name, each in limits.items():
-            each.apply_peer_reports(self._now_s(each), [parts[name] for parts in peer_usage if name in parts])
+        for name, limiter in limiters.items():
+            peer_reports = [reports[name] for reports in peer_usage if name in reports]
+            limiter.apply_peer_reports(self._now_s(limiter), peer_reports)
 
-    def _now_s(self, limits: SharedLimiter[str, Any]) -> float:
-        return self._clock.wall_s() if limits.is_by_calendar else self._clock.monotonic_s()
+    def _now_s(self, limiter: SharedLimiter[str, Any]) -> float:
+        return self._clock.wall_s() if limiter.is_by_calendar else self._clock.monotonic_s()
 
     async def _revoke_lease(self) -> None:
         """Revokes this process's kv lease, which deletes its usage record. Raises KvError."""
@@ -95,21 +98,30 @@ class QuotaExchange:
         if lease:
             await self._kv.revoke(lease)
 
-    async def _exchange_usage(self, parts: UsageByLimit) -> list[UsageByLimit]:
+    async def _ensure_lease(self) -> None:
+        """Renews this process's kv lease, or obtains a new one if it has none or it has expired. Raises KvError."""
+        if self._lease:
+            ttl_s = await self._kv.renew_batched(self._lease)
+            if ttl_s > 0:
+                return
+        granted = await self._kv.grant(LEASE_S)
+        self._lease = granted.ID
+
+    async def _exchange_usage(self, usage: UsageByLimit) -> list[UsageByLimit]:
         """Writes this process's usage record to kv and returns those of the other gateways. Raises KvError."""
         request = TxnRequest(success=[RequestOp(request_range=RangeRequest(key=PREFIX, range_end=prefix_end(PREFIX)))])
-        if not parts:
+        if usage:
+            await self._ensure_lease()
+        else:
             await self._revoke_lease()
-        elif not self._lease or await self._kv.renew_batched(self._lease) <= 0:
-            self._lease = (await self._kv.grant(LEASE_S)).ID
-        own = PREFIX + b"%016x" % self._lease
-        if parts:
-            put = PutRequest(key=own, value=msgspec.msgpack.encode(parts), lease=self._lease)
+        own_key = PREFIX + b"%016x" % self._lease
+        if usage:
+            put = PutRequest(key=own_key, value=msgspec.msgpack.encode(usage), lease=self._lease)
             request.success.append(RequestOp(request_put=put))
-        answer = (await self._kv.txn(request)).response
+        response = (await self._kv.txn(request)).response
         peer_usage: list[UsageByLimit] = []
-        for pair in answer.responses[0].response_range.kvs:
-            if pair.key != own:
+        for pair in response.responses[0].response_range.kvs:
+            if pair.key != own_key:
                 try:
                     peer_usage.append(_decode(pair.value))
                 except DECODE_ERRORS as error:

@@ -34,28 +34,32 @@ class LimiterRegistry:
     def get_or_create(self, route: object, options: RateLimitOptions) -> resilience.RateLimiter[str]:
         """Returns the rate limiter for `route` and `options`, and creates it if necessary."""
         name = blake2b(msgspec.json.encode([route, options]), digest_size=8).hexdigest()
-        found = self._limiters.get(name)
-        if found is None:
-            found = self._limiters[name] = self._create_limiter(options)
-        return found
+        limiter = self._limiters.get(name)
+        if limiter is None:
+            limiter = self._limiters[name] = self._create_limiter(options)
+        return limiter
 
     @property
     def shared_limiters(self) -> dict[str, resilience.SharedLimiter[str, Any]]:
         """The limiters shared between gateway processes, by names that are the same in each."""
-        return {name: found for name, found in self._limiters.items() if isinstance(found, resilience.SharedLimiter)}
+        return {
+            name: limiter for name, limiter in self._limiters.items() if isinstance(limiter, resilience.SharedLimiter)
+        }
 
     def _create_limiter(self, options: RateLimitOptions) -> resilience.RateLimiter[str]:
         if options.algorithm.endswith("window"):
-            windows = (
+            window_class = (
                 resilience.FixedWindowLimiter[str]
                 if options.algorithm == "fixed_window"
                 else resilience.SlidingWindowLimiter[str]
             )
-            counted = windows(options.quota, options.window_s)
-            return resilience.SharedWindowLimiter(counted) if self._are_shared else counted
-        buckets = resilience.SharedTokenBucketLimiter[str] if self._are_shared else resilience.TokenBucketLimiter[str]
+            limiter = window_class(options.quota, options.window_s)
+            return resilience.SharedWindowLimiter(limiter) if self._are_shared else limiter
+        bucket_class = (
+            resilience.SharedTokenBucketLimiter[str] if self._are_shared else resilience.TokenBucketLimiter[str]
+        )
         is_paced = options.algorithm == "leaky_bucket"
-        return buckets(options.quota, options.window_s, options.burst or options.quota, is_paced=is_paced)
+        return bucket_class(options.quota, options.window_s, options.burst or options.quota, is_paced=is_paced)
 
 
 class RateLimitFilter(Filter):
@@ -74,25 +78,27 @@ class RateLimitFilter(Filter):
             )
             for options, limiter in limits
         ]
-        self._policy = ", ".join(f'"{each.name}";q={each.quota};w={each.window_s}' for each, _ in limits)
-        standings = ", ".join(f'"{each.name}";r=%d;t=%d' for each, _ in limits)
-        template = f"ratelimit-policy: {self._policy}\r\nratelimit: {standings}\r\n".encode()
+        """The name, the key function, the `try_acquire` method and the clock of each limit."""
+        self._policy = ", ".join(f'"{options.name}";q={options.quota};w={options.window_s}' for options, _ in limits)
+        quota_template = ", ".join(f'"{options.name}";r=%d;t=%d' for options, _ in limits)
+        template = f"ratelimit-policy: {self._policy}\r\nratelimit: {quota_template}\r\n".encode()
         self._format_lines = lru_cache(maxsize=FORMATTED_HEADERS_MAX)(template.__mod__)
+        """Returns the header lines for a flat tuple of each limit's remaining quota and seconds until its reset."""
 
     def on_request(self, exchange: Exchange) -> "GatewayResponse | asyncio.Future[GatewayResponse | None] | None":
         wait_s = 0.0
-        standings: tuple[int, ...] = ()
-        for name, key_of, take, now in self._limits:
-            is_admitted, own_wait_s, left, reset_s = take(key_of(exchange), now())
+        quotas: tuple[int, ...] = ()
+        for name, key_of, try_acquire, now in self._limits:
+            is_admitted, limit_wait_s, remaining, reset_s = try_acquire(key_of(exchange), now())
             if not is_admitted:
-                retry_s = str(ceil(own_wait_s))
-                standing = f'"{name}";r={left};t={ceil(reset_s)}'
-                headers = ("retry-after", retry_s), ("ratelimit-policy", self._policy), ("ratelimit", standing)
+                retry_s = str(ceil(limit_wait_s))
+                quota = f'"{name}";r={remaining};t={ceil(reset_s)}'
+                headers = ("retry-after", retry_s), ("ratelimit-policy", self._policy), ("ratelimit", quota)
                 return GatewayResponse(429, f"too many requests: try again in {retry_s} s", headers)
-            standings += (left, ceil(reset_s))
-            if own_wait_s > wait_s:
-                wait_s = own_wait_s
-        exchange.reply_lines += self._format_lines(standings)
+            quotas += (remaining, ceil(reset_s))
+            if limit_wait_s > wait_s:
+                wait_s = limit_wait_s
+        exchange.reply_lines += self._format_lines(quotas)
         if not wait_s:
             return None
         loop = asyncio.get_running_loop()

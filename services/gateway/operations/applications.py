@@ -21,6 +21,7 @@ from plugin.service_api import request_blocking
 from runtime.terminal import print_error, print_rows
 from services.gateway.routing.defaults import DEFAULTS
 from services.gateway.routing.document import parse_routes
+from services.gateway.routing.route import Route
 from services.gateway.routing.tags import RejectedTag, parse_route_tag, upstream_name
 
 REGISTRY = "registry"
@@ -62,12 +63,26 @@ def _add_application(directory: ClusterDirectory, name: str, address: str, targe
         route = parse_route_tag(name, target)
     except ValueError as error:
         raise OperatorError(f"--route: {error}", code=2) from error
+    _check_route_is_free(directory, name, target, route)
+    scheme = "https" if directory.require_state().certificates else "http"
+    if health:
+        check = {"http": {"url": f"{scheme}://{address}/{health.lstrip('/')}", "interval_ms": CHECK_INTERVAL_MS}}
+    else:
+        check = {"tcp": {"address": address, "interval_ms": CHECK_INTERVAL_MS}}
+    host, port = split_address(address)
+    instance = {"service": name, "id": f"{name}-{host}-{port}", "address": host, "port": port, "tags": [TAG + target]}
+    _call_registry(directory, "instances", {**instance, "checks": [{**check, "initial": "PASSING"}]})
+    _wait_for_gateways(directory, name, TAG + target, route.path)
+
+
+def _check_route_is_free(directory: ClusterDirectory, name: str, target: str, route: Route) -> None:
+    """Raises OperatorError if the gateway or another application uses the route. Warns if a service has the name."""
     services = directory.require_state().services
     defaults = parse_routes(DEFAULTS)
     absent = SHARED_NAMES.difference(services)
-    for each in defaults.routes:
-        is_in_use = not each.upstream or defaults.upstreams[each.upstream].service not in absent
-        if is_in_use and each.match_criteria == route.match_criteria:
+    for default in defaults.routes:
+        is_in_use = not default.upstream or defaults.upstreams[default.upstream].service not in absent
+        if is_in_use and default.match_criteria == route.match_criteria:
             raise OperatorError(f"the gateway itself uses {target}; choose another --route", code=2)
     if name in services:
         print_error(
@@ -75,48 +90,39 @@ def _add_application(directory: ClusterDirectory, name: str, address: str, targe
             "choose another name if clients use them"
         )
     for service in _call_registry(directory, "services").get("services", ()):
-        targets = [tag.removeprefix(TAG) for tag in service.get("tags", ()) if tag.startswith(TAG)]
-        if service["name"] != name and target.rstrip("/*") in [each.rstrip("/*") for each in targets]:
+        prefixes = [other.rstrip("/*") for other in _route_targets(service)]
+        if service["name"] != name and target.rstrip("/*") in prefixes:
             raise OperatorError(f"{service['name']} already uses {target}; choose another --route", code=2)
-    scheme = "https" if directory.require_state().certificates else "http"
-    probe = {"http": {"url": f"{scheme}://{address}/{health.lstrip('/')}"}} if health else {"tcp": {"address": address}}
-    check = {kind: {**options, "interval_ms": CHECK_INTERVAL_MS} for kind, options in probe.items()}
-    host, port = split_address(address)
-    instance = {"service": name, "id": f"{name}-{host}-{port}", "address": host, "port": port, "tags": [TAG + target]}
-    _call_registry(directory, "instances", {**instance, "checks": [{**check, "initial": "PASSING"}]})
-    _wait_for_gateways(directory, name, TAG + target, route.path)
+
+
+def _route_targets(record: dict[str, Any]) -> list[str]:
+    """Returns the `HOST/PATH` of each route tag of a service or an instance in the registry."""
+    return [tag.removeprefix(TAG) for tag in record.get("tags", ()) if tag.startswith(TAG)]
 
 
 def _remove_application(directory: ClusterDirectory, name: str, address: str | None) -> None:
-    found = [each["instance"] for each in _list_endpoints(directory, name) if address in (None, _address_of(each))]
-    found = [instance for instance in found if any(tag.startswith(TAG) for tag in instance.get("tags", ()))]
-    if not found:
-        raise OperatorError(f"there is no application {name}{f' at {address}' if address else ''}", code=2)
-    for instance in found:
-        query = f"?node={quote(instance.get('node', ''), safe='')}"
-        _call_registry(directory, f"instances/{quote(instance['id'], safe='')}{query}", method="DELETE")
+    instances = []
+    for endpoint in _list_endpoints(directory, name):
+        is_selected = address is None or address == _address_of(endpoint)
+        if is_selected and _route_targets(endpoint["instance"]):
+            instances.append(endpoint["instance"])
+    if not instances:
+        location = f" at {address}" if address else ""
+        raise OperatorError(f"there is no application {name}{location}", code=2)
+    for instance in instances:
+        node = quote(instance.get("node", ""), safe="")
+        instance_id = quote(instance["id"], safe="")
+        _call_registry(directory, f"instances/{instance_id}?node={node}", method="DELETE")
 
 
 def _wait_for_gateways(directory: ClusterDirectory, name: str, tag: str, path: str) -> None:
     """Returns when every running gateway has the route and has resolved its upstream. Raises OperatorError."""
     state = directory.require_state()
-    upstream = upstream_name(name)
     deadline_s = time.monotonic() + APPLIED_S_MAX
     for node in cluster_nodes(state):
-        while node.service.name == "gateway" and state.nodes[node.name].is_active:
-            try:
-                routes = _get_admin_page(node, "/routes")
-                upstreams = _get_admin_page(node, "/upstreams")
-                for each in routes.get("rejected_tags", ()):
-                    if (each["service"], each["tag"]) == (name, tag):
-                        raise OperatorError(
-                            f"{name} is registered, but {node.name} rejects its route: {each['reason']}"
-                        )
-                has_route = any((each["path"], each.get("upstream")) == (path, upstream) for each in routes["routes"])
-                if has_route and upstreams.get(upstream, {}).get("known"):
-                    break
-            except (Unreachable, ValueError):
-                pass  # The gateway is starting.
+        if node.service.name != "gateway" or not state.nodes[node.name].is_active:
+            continue
+        while not _has_route(node, name, tag, path):
             if time.monotonic() > deadline_s:
                 raise OperatorError(
                     f"{name} is registered, but {node.name} does not route to it. "
@@ -125,12 +131,27 @@ def _wait_for_gateways(directory: ClusterDirectory, name: str, tag: str, path: s
             time.sleep(POLL_S)
 
 
+def _has_route(node: Node, name: str, tag: str, path: str) -> bool:
+    """Returns whether a gateway has the route and has resolved its upstream. Raises OperatorError if it rejects it."""
+    upstream = upstream_name(name)
+    try:
+        routes = _get_admin_page(node, "/routes")
+        upstreams = _get_admin_page(node, "/upstreams")
+    except (Unreachable, ValueError):
+        return False  # The gateway is starting.
+    for rejected in routes.get("rejected_tags", ()):
+        if (rejected["service"], rejected["tag"]) == (name, tag):
+            raise OperatorError(f"{name} is registered, but {node.name} rejects its route: {rejected['reason']}")
+    is_listed = any((route["path"], route.get("upstream")) == (path, upstream) for route in routes["routes"])
+    return is_listed and bool(upstreams.get(upstream, {}).get("known"))
+
+
 def _rejected_tags(directory: ClusterDirectory) -> list[RejectedTag]:
     """Returns the tags that the first reachable gateway rejects."""
     for node in cluster_nodes(directory.require_state()):
         if node.service.name == "gateway":
             with suppress(Unreachable, ValueError):
-                return [RejectedTag(**each) for each in _get_admin_page(node, "/routes").get("rejected_tags", ())]
+                return [RejectedTag(**fields) for fields in _get_admin_page(node, "/routes").get("rejected_tags", ())]
     return []
 
 
@@ -140,31 +161,45 @@ def _get_admin_page(node: Node, page: str) -> Any:
 
 
 def _application_rows(directory: ClusterDirectory) -> list[dict[str, object]]:
-    scheme, _, gateway = client_environment(directory, directory.require_state())["ORRERY_GATEWAY_URL"].partition("://")
+    environment = client_environment(directory, directory.require_state())
+    scheme, _, gateway = environment["ORRERY_GATEWAY_URL"].partition("://")
     rows: list[dict[str, object]] = []
     for service in _call_registry(directory, "services").get("services", ()):
-        if not any(tag.startswith(TAG) for tag in service.get("tags", ())):
+        targets = _route_targets(service)
+        if not targets:
             continue
         urls = []
-        for host, _, prefix in (tag.removeprefix(TAG).partition("/") for tag in service["tags"] if tag.startswith(TAG)):
-            authority = f"{host}:{split_address(gateway)[1]}" if host else gateway
+        for target in targets:
+            host, _, prefix = target.partition("/")
+            authority = gateway
+            if host:
+                _, port = split_address(gateway)
+                authority = f"{host}:{port}"
             urls.append(f"{scheme}://{authority}/{prefix.rstrip('/*')}".rstrip("/") + "/")
         rows += [
-            {"name": service["name"], "address": _address_of(each), "health": each["health"].lower(), "urls": urls}
-            for each in _list_endpoints(directory, service["name"])
+            {
+                "name": service["name"],
+                "address": _address_of(endpoint),
+                "health": endpoint["health"].lower(),
+                "urls": urls,
+            }
+            for endpoint in _list_endpoints(directory, service["name"])
         ]
     return rows
 
 
 def _address_of(endpoint: dict[str, Any]) -> str:
     host = endpoint.get("address", "")
-    return f"{f'[{host}]' if ':' in host else host}:{endpoint['instance'].get('port', 0)}"
+    if ":" in host:
+        host = f"[{host}]"
+    port = endpoint["instance"].get("port", 0)
+    return f"{host}:{port}"
 
 
 def _list_endpoints(directory: ClusterDirectory, name: str) -> list[dict[str, Any]]:
     """Returns the endpoints of an application, without Orrery's processes of the same name."""
     endpoints = _call_registry(directory, f"services/{quote(name, safe='')}/instances").get("endpoints", ())
-    return [each for each in endpoints if name not in SHARED_NAMES or not _is_process(each["instance"])]
+    return [endpoint for endpoint in endpoints if name not in SHARED_NAMES or not _is_process(endpoint["instance"])]
 
 
 def _is_process(instance: dict[str, Any]) -> bool:

@@ -37,9 +37,10 @@ class _Route(msgspec.Struct):
     @property
     def limits(self) -> str:
         rates = [f"{limit.quota:,} in {limit.window_s:,} s by {limit.by}" for limit in self.rate_limits]
-        both = self.in_flight or InFlightOptions()
-        at_once = {"client": both.client_max, "route": both.route_max}
-        return ", ".join(rates + [f"{most:,} concurrent per {whose}" for whose, most in at_once.items() if most])
+        in_flight = self.in_flight or InFlightOptions()
+        limits_by_scope = {"client": in_flight.client_max, "route": in_flight.route_max}
+        concurrency = [f"{limit:,} concurrent per {scope}" for scope, limit in limits_by_scope.items() if limit]
+        return ", ".join(rates + concurrency)
 
 
 class RoutesPage(msgspec.Struct):
@@ -72,16 +73,18 @@ def check_route_file(file: str, *, as_json: bool) -> int:
     except (OSError, ValueError) as error:
         print_error(str(error))
         return 1
-    found = loaded.file
-    faults = {f"upstream {name}": each.fault for name, each in loaded.files.items() if each.fault is not None}
-    for name, options in found.issuers.items():
+    route_file = loaded.file
+    faults = {f"upstream {name}": files.fault for name, files in loaded.files.items() if files.fault is not None}
+    for name, options in route_file.issuers.items():
         if not options.fetches_keys:
             try:
                 parse_key_set(read_bytes_blocking(options.keys, BYTES_MAX), algorithms=options.algorithms)
             except (OSError, ValueError) as error:
                 faults[f"issuer {name}"] = error
-    for told in (*(f"{name}: {fault}" for name, fault in faults.items()), *route_warnings(found, text, file)):
-        print_error(told)
+    problems = [f"{name}: {fault}" for name, fault in faults.items()]
+    problems += route_warnings(route_file, text, file)
+    for problem in problems:
+        print_error(problem)
     rows = [
         {
             "host": " ".join(route.hosts) or "any",
@@ -89,19 +92,20 @@ def check_route_file(file: str, *, as_json: bool) -> int:
             "methods": " ".join(route.methods) or "any",
             "to": route.upstream or ITSELF,
         }
-        for route in found.routes
+        for route in route_file.routes
     ]
     print_rows(rows, as_json=as_json)
-    return int(any(isinstance(fault, ValueError) for fault in faults.values()))
+    is_invalid = any(isinstance(fault, ValueError) for fault in faults.values())
+    return 1 if is_invalid else 0
 
 
 def print_routes(data_dir: str, *, as_json: bool) -> int:
     """Prints route statistics, summed over the cluster's gateways."""
     pages = []
-    for node, told in _fetch_decoded_pages(data_dir, "/routes", RoutesPage):
-        if told.fault:
-            print_error(f"{node.name} still has older routes: {told.fault}")
-        pages.append(told)
+    for node, page in _fetch_decoded_pages(data_dir, "/routes", RoutesPage):
+        if page.fault:
+            print_error(f"{node.name} still has older routes: {page.fault}")
+        pages.append(page)
     print_rows(aggregate_route_rows(pages), as_json=as_json)
     return 0
 
@@ -110,21 +114,20 @@ def aggregate_route_rows(pages: Iterable[RoutesPage]) -> list[dict[str, str]]:
     """Returns one row per route, summed over several gateways."""
     requests = Counter[tuple[str, str, str, str]]()
     seconds = defaultdict[tuple[str, str, str, str], float](float)
-    for route in (route for page in pages for route in page.routes):
-        key = " ".join(route.hosts) or "any", route.path, route.upstream, route.limits
-        requests[key] += route.requests
-        seconds[key] += route.seconds
-    return [
-        {
-            "host": key[0],
-            "path": key[1],
-            "to": key[2],
-            "requests": str(count),
-            "mean ms": f"{seconds[key] / count * 1000:.1f}" if count else "",
-            "limits": key[3],
-        }
-        for key, count in requests.items()
-    ]
+    for page in pages:
+        for route in page.routes:
+            host = " ".join(route.hosts) or "any"
+            key = (host, route.path, route.upstream, route.limits)
+            requests[key] += route.requests
+            seconds[key] += route.seconds
+    rows = []
+    for key, count in requests.items():
+        host, path, upstream, limits = key
+        mean_ms = f"{seconds[key] / count * 1000:.1f}" if count else ""
+        rows.append(
+            {"host": host, "path": path, "to": upstream, "requests": str(count), "mean ms": mean_ms, "limits": limits}
+        )
+    return rows
 
 
 def print_upstreams(data_dir: str, *, as_json: bool) -> int:
@@ -137,8 +140,8 @@ def print_upstreams(data_dir: str, *, as_json: bool) -> int:
             "state": server.state,
             "requests now": str(server.requests),
         }
-        for node, told in _fetch_decoded_pages(data_dir, "/upstreams", dict[str, UpstreamStatus])
-        for name, upstream in told.items()
+        for node, page in _fetch_decoded_pages(data_dir, "/upstreams", dict[str, UpstreamStatus])
+        for name, upstream in page.items()
         for server in upstream.servers
     ]
     print_rows(rows, as_json=as_json)
@@ -164,9 +167,9 @@ def fetch_gateway_pages(data_dir: str, page: str) -> Iterator[tuple[Node, bytes]
     warn_if_user_token_is_ignored()
     for node in nodes:
         try:
-            yield (
-                node,
-                admin_request(node.host, node.ports["admin"], page, tls=node.client_certificate, token=node.token)[1],
+            response = admin_request(
+                node.host, node.ports["admin"], page, tls=node.client_certificate, token=node.token
             )
+            yield node, response.body
         except Unreachable as error:
             print_error(f"{node.name} does not respond: {error}")

@@ -24,13 +24,10 @@ class RoutesView(View):
 
     async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
         pages = await _fetch_admin_pages(api, "/routes", RoutesPage)
-        rows = [
-            Row(
-                each["path"] if each["host"] == "any" else f"{each['path']} of {each['host']}",
-                (each["to"], each["requests"], each["limits"]),
-            )
-            for each in aggregate_route_rows(pages.values())
-        ]
+        rows = []
+        for route in aggregate_route_rows(pages.values()):
+            name = route["path"] if route["host"] == "any" else f"{route['path']} of {route['host']}"
+            rows.append(Row(name, (route["to"], route["requests"], route["limits"])))
         faults = [f"{name} still has older routes: {page.fault}" for name, page in pages.items() if page.fault]
         return RowPage([row for row in rows if row.name.startswith(asked.prefix)], note=" ".join(faults))
 
@@ -59,10 +56,10 @@ class UpstreamsView(View):
 
 async def _fetch_admin_pages(api: ServiceApiClient, path: str, kind: type[T]) -> dict[str, T]:
     """Returns an admin page from each gateway that responds, by name. Raises HttpError if none does."""
-    found = {node: msgspec.convert(page, kind) for node, page in (await api.query_all_admin_ports(path)).items()}
-    if not found:
+    pages = await api.query_all_admin_ports(path)
+    if not pages:
         raise HttpError(503, "no gateway responds")
-    return found
+    return {node: msgspec.convert(page, kind) for node, page in pages.items()}
 
 
 VIEWS: Sequence[View] = (RoutesView(), UpstreamsView())

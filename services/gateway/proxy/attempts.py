@@ -90,7 +90,9 @@ class UpstreamAttempts:
         status = head.status
         if status >= 500 and status not in _NON_FAILURE_STATUSES:
             self.record_failure(server)
-        if status not in exchange.chain.retries.statuses or not self._try_acquire_retry(exchange, besides=server):
+        if status not in exchange.chain.retries.statuses:
+            return False
+        if not self._try_acquire_retry(exchange, besides=server):
             return False
         exchange.tried += (server,)
         if exchange.spans is not None:
@@ -108,7 +110,8 @@ class UpstreamAttempts:
         if server is not None:
             self.record_failure(server)
         if self._try_acquire_retry(exchange, besides=server):
-            exchange.tried += (server,) if server is not None else ()
+            if server is not None:
+                exchange.tried += (server,)
             self.schedule_retry(exchange, "closed")
         else:
             self.fail_request(exchange, 502, "closed", text)
@@ -142,7 +145,8 @@ class UpstreamAttempts:
         retries = exchange.chain.retries
         if retries.pause_ms:
             backoff = Backoff(retries.pause_ms / 1000, PAUSE_S_MAX, jitter=1.0, growth=retries.backoff)
-            exchange.paused_s = backoff.delay_s(exchange.attempts - 2, self._random, exchange.paused_s)
+            earlier_retries = exchange.attempts - 2  # Excludes the first attempt and this retry.
+            exchange.paused_s = backoff.delay_s(earlier_retries, self._random, exchange.paused_s)
             asyncio.get_running_loop().call_later(exchange.paused_s, self.start_retry, exchange)
         else:
             self.start_retry(exchange)
@@ -154,13 +158,14 @@ class UpstreamAttempts:
     def _try_acquire_retry(self, exchange: Exchange, besides: Server | None) -> bool:
         """Returns whether a request that a server has received may be retried. If so, charges the retry budget."""
         retries = exchange.chain.retries
-        return (
-            exchange.attempts < retries.attempts
-            and not exchange.is_best_effort
-            and self.is_retryable(exchange)
-            and (besides is None or retries.pause_ms > 0 or self._has_untried_server(exchange, besides))
-            and self._retries.try_withdraw(OVERDRAFT_SHARE * sum(server.in_flight for server in self._servers))
-        )
+        if exchange.attempts >= retries.attempts or exchange.is_best_effort or not self.is_retryable(exchange):
+            return False
+        # After a backoff, the same server may be tried again.
+        needs_other_server = besides is not None and retries.pause_ms <= 0
+        if needs_other_server and not self._has_untried_server(exchange, besides):
+            return False
+        in_flight = sum(server.in_flight for server in self._servers)
+        return self._retries.try_withdraw(OVERDRAFT_SHARE * in_flight)
 
     def _has_untried_server(self, exchange: Exchange, besides: Server | None = None) -> bool:
         return any(other.is_usable and other is not besides and other not in exchange.tried for other in self._servers)

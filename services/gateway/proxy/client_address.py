@@ -42,7 +42,11 @@ class OriginalClient(NamedTuple):
 def parse_host_header(host: str) -> str:
     """Returns the name in a Host header, in lower case and without the port."""
     host = host.lower()
-    return host.partition("]")[0] + "]" if host.startswith("[") else host.partition(":")[0].rstrip(".")
+    if host.startswith("["):  # An IPv6 address.
+        address, _, _ = host.partition("]")
+        return address + "]"
+    name, _, _ = host.partition(":")
+    return name.rstrip(".")
 
 
 @lru_cache(maxsize=4096)
@@ -58,12 +62,9 @@ def resolve_original_client(
     peer: str, host: bytes, scheme: str, version: bytes, forwarding_headers: Fields, trusts: Callable[[str], bool]
 ) -> OriginalClient:
     """Returns the original client of a trusted proxy's request, as given by its `forwarding_headers`."""
-    find = (
-        _resolve_proxied_client
-        if sum(len(value) for _, value in forwarding_headers) <= CACHE_KEY_BYTES_MAX
-        else _resolve_proxied_client.__wrapped__
-    )
-    return find(peer, host, scheme, version, tuple(forwarding_headers), trusts)
+    is_cacheable = sum(len(value) for _, value in forwarding_headers) <= CACHE_KEY_BYTES_MAX
+    resolve = _resolve_proxied_client if is_cacheable else _resolve_proxied_client.__wrapped__
+    return resolve(peer, host, scheme, version, tuple(forwarding_headers), trusts)
 
 
 def _weigh_proxied_client(_peer: str, _host: bytes, _scheme: str, _version: bytes, headers: Fields, _: object) -> int:
@@ -79,49 +80,58 @@ def _resolve_proxied_client(
     headers: dict[bytes, bytes] = {}
     for name, value in forwarding_headers:
         headers[name] = headers[name] + b", " + value if name in headers else value
-    pairs = [(name.lower(), quoted or plain) for name, quoted, plain in _PAIR.findall(headers.get(b"forwarded", b""))]
-    first = dict(reversed(pairs))
-    scheme = _SCHEMES.get((_first_value(headers, b"x-forwarded-proto") or first.get(b"proto", b"")).lower(), scheme)
-    named = _first_value(headers, b"x-forwarded-host") or first.get(b"host", b"")
-    host = named if is_host(named) else host
+    forwarded = headers.get(b"forwarded", b"")
+    parameters = [(name.lower(), quoted or plain) for name, quoted, plain in _PAIR.findall(forwarded)]
+    first_parameters = dict(reversed(parameters))
+    reported_scheme = _first_value(headers, b"x-forwarded-proto") or first_parameters.get(b"proto", b"")
+    scheme = _SCHEMES.get(reported_scheme.lower(), scheme)
+    reported_host = _first_value(headers, b"x-forwarded-host") or first_parameters.get(b"host", b"")
+    if is_host(reported_host):
+        host = reported_host
     prefix = b"".join(value.rstrip(b"/") for name, value in forwarding_headers if name == PREFIX)
     # Prefer X-Forwarded-For: most proxies set only that, and pass on a client's forged Forwarded header.
-    forwarded = headers.get(b"forwarded", b"") if b"x-forwarded-for" not in headers else b""
-    nodes = [value for name, value in pairs if name == b"for"]
-    hops = nodes if forwarded else [hop.strip() for hop in headers.get(b"x-forwarded-for", b"").split(b",")]
+    uses_forwarded = bool(forwarded) and b"x-forwarded-for" not in headers
+    if uses_forwarded:
+        hops = [value for name, value in parameters if name == b"for"]
+    else:
+        hops = [hop.strip() for hop in headers.get(b"x-forwarded-for", b"").split(b",")]
     if hops == [b""]:
         hops = []
     # Each proxy appends its peer, so read from the end up to the first untrusted address. Earlier entries may have been
     # forged by the client.
-    address = last = _normalize_ip(peer)
+    peer_address = _normalize_ip(peer)
+    address = peer_address
     for hop in reversed(hops):
         address = _normalize_ip(hop.decode("latin-1"))
         if not address or not trusts(address):
             break
-    earlier = (
-        [forwarded]
-        if forwarded
-        else [_forwarded_element(_normalize_ip(hop.decode("latin-1")), host, scheme) for hop in hops]
+    if uses_forwarded:
+        elements = [forwarded]
+    else:
+        elements = [_forwarded_element(_normalize_ip(hop.decode("latin-1")), host, scheme) for hop in hops]
+    elements.append(_forwarded_element(peer_address, host, scheme))
+    hops.append(peer_address.encode() or _UNKNOWN)
+    lines = _forwarding_header_lines(hops, b", ".join(elements), address, host, scheme, version)
+    other_lines = (
+        b"%b: %b\r\n" % (name, value)
+        for name, value in forwarding_headers
+        if name not in OUTGOING_FORWARDING_HEADERS and name != DESTINATION
     )
-    elements = b", ".join((*earlier, _forwarded_element(last, host, scheme)))
-    lines = _forwarding_header_lines([*hops, last.encode() or _UNKNOWN], elements, address, host, scheme, version)
-    others = (
-        b"%b: %b\r\n" % field
-        for field in forwarding_headers
-        if field[0] not in OUTGOING_FORWARDING_HEADERS and field[0] != DESTINATION
-    )
-    return OriginalClient(address, scheme, host, prefix, lines + b"".join(others))
+    return OriginalClient(address, scheme, host, prefix, lines + b"".join(other_lines))
 
 
-def _first_value(told: dict[bytes, bytes], name: bytes) -> bytes:
-    return told.get(name, b"").partition(b",")[0].strip()
+def _first_value(headers: dict[bytes, bytes], name: bytes) -> bytes:
+    first, _, _ = headers.get(name, b"").partition(b",")
+    return first.strip()
 
 
 def _forwarded_element(address: str, host: bytes, scheme: str) -> bytes:
     """Returns the `Forwarded` element of one hop (RFC 7239). Servers differ in which element they read, so all have the
     same host and protocol.
     """
-    node = b'"[%b]"' % address.encode() if ":" in address else address.encode() or _UNKNOWN
+    node = address.encode() or _UNKNOWN
+    if ":" in address:
+        node = b'"[%b]"' % node
     quoted = host.replace(b"\\", b"").replace(b'"', b"")
     return b'for=%b;host="%b";proto=%b' % (node, quoted, scheme.encode())
 
@@ -129,10 +139,10 @@ def _forwarded_element(address: str, host: bytes, scheme: str) -> bytes:
 def _forwarding_header_lines(
     hops: Sequence[bytes], elements: bytes, address: str, host: bytes, scheme: str, version: bytes
 ) -> bytes:
-    real = b"x-real-ip: %b\r\n" % address.encode() if address else b""
+    real_ip_line = b"x-real-ip: %b\r\n" % address.encode() if address else b""
     return (
         b"x-forwarded-for: %b\r\nx-forwarded-host: %b\r\nx-forwarded-proto: %b\r\nforwarded: %b\r\n%bvia: %b orrery\r\n"
-    ) % (b", ".join(hops), host, scheme.encode(), elements, real, version)
+    ) % (b", ".join(hops), host, scheme.encode(), elements, real_ip_line, version)
 
 
 @memoize(4096, weigh=len)

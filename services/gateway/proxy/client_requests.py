@@ -59,7 +59,10 @@ class GatewayRequests:
     def durations_of(self, exchange: Exchange) -> Distribution:
         """Returns the entry of `durations` for a request, and creates it if necessary."""
         by_status = self.durations[self._method_of(exchange)]
-        return by_status.get(exchange.status) or by_status.setdefault(exchange.status, Distribution(BUCKETS_S))
+        durations = by_status.get(exchange.status)
+        if not durations:
+            durations = by_status.setdefault(exchange.status, Distribution(BUCKETS_S))
+        return durations
 
     def count_by_status(self) -> Counter[int]:
         """Returns the number of finished requests by response status. The status 0 means that the client left first."""
@@ -74,7 +77,8 @@ class GatewayRequests:
                 errors = self._errors.get((method, status), Counter())
                 results = [(_outcome(status, code), code, count) for code, count in errors.items()]
                 code = str(status) if status >= 400 else ""
-                results.append((outcome_of_http_status(status), code, sum(durations.counts) - errors.total()))
+                other_responses = sum(durations.counts) - errors.total()
+                results.append((outcome_of_http_status(status), code, other_responses))
                 buckets = () if status == 101 else durations.counts
                 yield OperationCounts(self._operations[method].name, results, BUCKETS_S, buckets, durations.sum_s)
 
@@ -85,7 +89,9 @@ class GatewayRequests:
 
     def handle(self, exchange: Exchange) -> None:
         """Passes a request that all filters have admitted to the active pipeline, and then to its route's handler."""
-        request = None if exchange.is_over or self._is_for_cluster_service(exchange) else self._admit(exchange)
+        request = None
+        if not exchange.is_over and not self._is_for_cluster_service(exchange):
+            request = self._admit(exchange)
         injector = self._pipeline.fault_injector
         if injector is not None:
             if request is not None and self._is_for_application(exchange):
@@ -120,7 +126,7 @@ class GatewayRequests:
         request = self._in_progress.pop(exchange, None)
         if request is None:
             if exchange.server and not code and self._is_for_cluster_service(exchange):
-                return
+                return  # The service reports this request itself.
             request = self._describe(exchange)
         status = exchange.status or request.dropped_status
         outcome = _outcome(status, code)
@@ -133,7 +139,8 @@ class GatewayRequests:
     def _describe(self, exchange: Exchange) -> ProxiedRequest:
         client = exchange.client
         address = exchange.original_client.address
-        connection = join_address(address, client.port if address == client.host else 0)
+        port = client.port if address == client.host else 0  # The port of a client behind a proxy is unknown.
+        connection = join_address(address, port)
         request = ProxiedRequest(self._operations[self._method_of(exchange)], connection, exchange)
         request.user = _user_name(exchange)
         request.is_long_poll = exchange.is_upgrade
@@ -151,8 +158,15 @@ class GatewayRequests:
 
     def _path_of(self, exchange: Exchange) -> str:
         """Returns the request's path without secrets and the query, or an empty string if it is malformed."""
-        target = redact_target(exchange.target, self._routing().secrets).partition(b"?")[0].decode("latin-1")
-        return target if target.startswith("/") else (split_url(target) or ("", ""))[1]
+        redacted = redact_target(exchange.target, self._routing().secrets)
+        target, _, _ = redacted.decode("latin-1").partition("?")
+        if target.startswith("/"):
+            return target
+        url = split_url(target)
+        if url is None:
+            return ""
+        _, path = url
+        return path
 
     def _is_for_cluster_service(self, exchange: Exchange) -> bool:
         """Returns whether all upstreams that can respond to a routed request are Orrery's own services."""

@@ -47,17 +47,23 @@ class DownstreamConnection(asyncio.Protocol):
         self._limits = proxy.limits
         self._reader: RequestReader[RequestHead] = RequestReader(proxy.limits, proxy.known_heads)
         self._current: Exchange | None = None
+        """The exchange in progress, or None between requests."""
         self._layout: HeadLayout | None = None
         """The layout of the last uncached request head, which the next head is likely to have too."""
         self._encodes_chunks = False
+        """Whether the current response uses chunked encoding."""
         self._is_reading = True
+        """Whether the connection accepts input. `_update_reading` pauses it while the input cannot be consumed."""
         self._touched_s = proxy.now_s
+        """The time in seconds of the client's last activity."""
         self._congested_s = 0.0
         """The time at which the client stopped reading. Sending data does not reset it."""
         self.has_received_data = False
         self._is_tunnel = False
+        """Whether a 101 response has been sent, after which all input is forwarded without parsing."""
         self._lingers_until_s = 0.0
-        self._begun_s = 0.0
+        """The time until which a half-closed connection discards input, or 0.0 if it is not lingering."""
+        self._head_begun_s = 0.0
         """The time in seconds at which the current, incomplete request head started to arrive."""
 
     @property
@@ -107,10 +113,12 @@ class DownstreamConnection(asyncio.Protocol):
         if events:
             self._handle_events(events)
         elif reader.state is HEAD and len(reader.unread) == len(data):
-            self._begun_s = self._touched_s
+            # These are the first bytes of an incomplete head.
+            self._head_begun_s = self._touched_s
         if current is not None or not self._is_reading:
             self._update_reading()
             if len(data) >= FULL_READ_BYTES and self._is_reading and not self._transport.is_closing():
+                # A full read suggests that more data is waiting. Yield, so that other connections are served.
                 self._transport.pause_reading()
                 asyncio.get_running_loop().call_soon(self._resume_reading)
 
@@ -148,9 +156,9 @@ class DownstreamConnection(asyncio.Protocol):
     def _try_fast_path(self, data: bytes) -> bool:
         """Dispatches a request without the full parser if `data` holds a whole, simple head. Returns True if so."""
         heads = self.proxy.plain_heads
-        known = heads.whole_requests.get(data)
-        if known is not None:
-            exchange = self._current = Exchange(self, *known)
+        cached = heads.whole_requests.get(data)
+        if cached is not None:
+            exchange = self._current = Exchange(self, *cached)
             exchange.touched_s = self._touched_s
             exchange.keep_alive = True
             exchange.has_ended = True
@@ -159,55 +167,59 @@ class DownstreamConnection(asyncio.Protocol):
             return True
         limits = self._limits
         layout = self._layout
-        comes_again = False
-        if layout is not None and layout.pattern is not None and (found := layout.pattern.match(data)):
-            parts = found.groups()
-            end = found.end()
-            method = parts[0]
-            target = parts[1]
-            head = heads.build_request(layout, parts[2:])
-        elif found := REQUEST_LINE.match(data):
-            fields_at = found.end()
-            end = data.find(b"\r\n\r\n") + 4
-            if not fields_at < end <= limits.header_bytes_max:
+        is_repeated_head = False
+        match = layout.pattern.match(data) if layout is not None and layout.pattern is not None else None
+        if layout is not None and match:
+            groups = match.groups()  # The method, the target and the header values.
+            head_end = match.end()
+            method = groups[0]
+            target = groups[1]
+            head = heads.build_request(layout, groups[2:])
+        elif match := REQUEST_LINE.match(data):
+            fields_start = match.end()
+            head_end = data.find(b"\r\n\r\n") + 4
+            if not fields_start < head_end <= limits.header_bytes_max:
                 return False
-            method, target = found.groups()
-            block = data[fields_at:end]
+            method, target = match.groups()
+            block = data[fields_start:head_end]
             head = heads.requests.get(block)
-            comes_again = head is not None
-            if head is None and (head := heads.parse_request(block, limits.headers_max)) is not None:
-                self._layout = head.layout
+            is_repeated_head = head is not None
+            if head is None:
+                head = heads.parse_request(block, limits.headers_max)
+                if head is not None:
+                    self._layout = head.layout
         else:
             return False
-        if head is None or end > limits.header_bytes_max or len(target) > limits.target_bytes_max:
+        if head is None or head_end > limits.header_bytes_max or len(target) > limits.target_bytes_max:
             return False
         length = head.length or 0
-        left = length - len(data) + end
-        if left < 0 or length > limits.body_bytes_max:
+        received_bytes = len(data) - head_end
+        missing_bytes = length - received_bytes  # It is negative if another request follows in `data`.
+        if missing_bytes < 0 or length > limits.body_bytes_max:
             return False
         exchange = self._current = Exchange(self, method, target, head)
         exchange.touched_s = self._touched_s
         exchange.keep_alive = True
         if length:
             exchange.has_body = True
-            exchange.body_bytes = length - left
-            if left < length:
-                exchange.chunks.append(data[end:])
-        self._reader.skip_head(left)
-        if not left:
+            exchange.body_bytes = received_bytes
+            if received_bytes:
+                exchange.chunks.append(data[head_end:])
+        self._reader.skip_head(missing_bytes)
+        if not missing_bytes:
             exchange.has_ended = True
             # A request whose head and target were both seen before is likely to repeat.
-            if comes_again and not length and self.proxy.has_cached_route(method, head.host, target):
+            if is_repeated_head and not length and self.proxy.has_cached_route(method, head.host, target):
                 add_to_cache(heads.whole_requests, data, (method, target, head))
         self.proxy.dispatch(exchange)
         return True
 
     def _handle_events(self, events: Sequence[Any]) -> None:
         current = self._current
-        begun = None
+        new_exchange = None
         for event in events:
             if isinstance(event, IncomingRequest):
-                begun = current = self._create_exchange(event)
+                new_exchange = current = self._create_exchange(event)
             elif current is None:
                 self._reject(None, event)
                 return
@@ -221,9 +233,9 @@ class DownstreamConnection(asyncio.Protocol):
             else:
                 self._reject(current, event)
                 return
-        if begun is not None:
-            self.proxy.dispatch(begun)
-            if not begun.has_ended:
+        if new_exchange is not None:
+            self.proxy.dispatch(new_exchange)
+            if not new_exchange.has_ended:
                 self._update_reading()
         elif current is not None and current.responder is not None:
             current.responder.on_request_body(current)
@@ -242,9 +254,11 @@ class DownstreamConnection(asyncio.Protocol):
         else:
             exchange.has_ended = True
         offer = fields.upgrade
-        if offer and not _HOP_ONLY_UPGRADES(offer) and (offer.lower() != b"websocket" or request.method == b"GET"):
-            exchange.is_upgrade = True
-            exchange.protocol = offer
+        if offer and not _HOP_ONLY_UPGRADES(offer):
+            is_invalid_websocket = offer.lower() == b"websocket" and request.method != b"GET"
+            if not is_invalid_websocket:
+                exchange.is_upgrade = True
+                exchange.protocol = offer
         return exchange
 
     def _reject(self, exchange: Exchange | None, fault: HttpError) -> None:
@@ -266,13 +280,13 @@ class DownstreamConnection(asyncio.Protocol):
             events = self._reader.start_next_message()
             if events:
                 self._handle_events(events)
-            self._begun_s = self.proxy.now_s
+            self._head_begun_s = self.proxy.now_s
             self._update_reading()
 
     def _update_reading(self) -> None:
         current = self._current
-        waits = current is not None and current.responder is None and bool(current.chunks)
-        reads = not (self.is_body_paused or self._reader.has_pipelined_data or waits)
+        awaits_responder = current is not None and current.responder is None and bool(current.chunks)
+        reads = not (self.is_body_paused or self._reader.has_pipelined_data or awaits_responder)
         if reads is not self._is_reading and not self._transport.is_closing():
             self._is_reading = reads
             if current is not None:
@@ -312,6 +326,7 @@ class DownstreamConnection(asyncio.Protocol):
             if head.may_have_request_id:
                 head = head.with_changes(remove=(REQUEST_ID,))
         if exchange.keep_alive and head.length is not None and not exchange.is_http_1_0:
+            # Fast path: the response needs no framing or connection headers.
             self._transport.write(b"".join((status_line(head.status), head.lines, added, b"\r\n", data)))
             return
         if exchange.credential_expiry_s and head.length is None:
@@ -374,16 +389,17 @@ class DownstreamConnection(asyncio.Protocol):
     def _open_tunnel(self, exchange: Exchange) -> None:
         self._is_tunnel = True
         exchange.keep_alive = False
-        behind = self._reader.switch_protocol() if self._reader.state is COMPLETE else b""
-        if behind and exchange.responder is not None:
-            exchange.chunks.append(behind)
+        early_data = self._reader.switch_protocol() if self._reader.state is COMPLETE else b""
+        if early_data and exchange.responder is not None:
+            exchange.chunks.append(early_data)
             exchange.responder.on_request_body(exchange)
         self._update_reading()
 
     # Called by the proxy.
 
     def close_when_idle(self) -> None:
-        if (self._current is None and not self._reader.has_pipelined_data) or self._is_tunnel:
+        is_idle = self._current is None and not self._reader.has_pipelined_data
+        if is_idle or self._is_tunnel:
             self._transport.close()
 
     def request_reconnect(self) -> None:
@@ -413,7 +429,7 @@ class DownstreamConnection(asyncio.Protocol):
         elif not self._is_reading and self.proxy.write_s_max < min(silent_s, limits.write_s_max):
             self._transport.abort()  # Kernel socket memory is short, and this connection holds some.
         elif current is None:
-            if self._reader.state is HEAD and now_s - self._begun_s > limits.receive_s_max:
+            if self._reader.state is HEAD and now_s - self._head_begun_s > limits.receive_s_max:
                 self._reject(None, HttpError(408, "the request took too long to arrive"))
             elif silent_s > limits.idle_s_max:
                 self._transport.close()

@@ -248,6 +248,7 @@ class Exchange:
         """Whether the entire request has arrived."""
         self.body_bytes = 0
         self.counted_bytes = 0
+        """The value of `body_bytes` at the time `counted_s`."""
         self.counted_s = 0.0
         """The time in seconds when the request body's progress was last checked, or 0.0 if never."""
         self.trailers: Fields = ()
@@ -266,6 +267,7 @@ class Exchange:
         self.authorize_again: Callable[[Exchange], GatewayResponse | None] | None = None
         """Returns the rejection of a request whose revocable credential is no longer accepted, or None."""
         self.upstream_target = b""
+        """The path and query to send upstream. It is empty until the request has been routed."""
         self.lines = b""
         """Header lines to send upstream (`name: value` with CRLF), without Host and framing headers."""
         self.timeout_s = 0.0
@@ -309,11 +311,11 @@ class Exchange:
         sender = self.cached_original_client
         if sender is None:
             client = self.client
-            said = self.head.forwarded
+            forwarding_headers = self.head.forwarded
             proxy = client.proxy
-            if said and client.is_trusted:
+            if forwarding_headers and client.is_trusted:
                 sender = resolve_original_client(
-                    client.host, self.host, proxy.scheme, self.version, said, proxy.is_trusted_proxy
+                    client.host, self.host, proxy.scheme, self.version, forwarding_headers, proxy.is_trusted_proxy
                 )
             else:
                 sender = client_from_peer_address(client.host, self.host, proxy.scheme, self.version)
@@ -357,13 +359,21 @@ class Exchange:
     @property
     def is_grpc_call(self) -> bool:
         """Whether this is a native gRPC call, whose status is sent in trailers."""
-        kind = self.header(b"content-type")
-        return kind is not None and kind.startswith(grpc.CONTENT_TYPE) and not kind.startswith(grpc.WEB)
+        content_type = self.header(b"content-type")
+        return (
+            content_type is not None
+            and content_type.startswith(grpc.CONTENT_TYPE)
+            and not content_type.startswith(grpc.WEB)
+        )
 
     def upstream_trailers(self) -> Fields:
         if not self.stripped_headers or not self.trailers:
             return self.trailers
-        return [each for each in self.trailers if each[0].lower().replace(b"_", b"-") not in self.stripped_headers]
+        return [
+            (name, value)
+            for name, value in self.trailers
+            if name.lower().replace(b"_", b"-") not in self.stripped_headers
+        ]
 
     def set_header(self, name: bytes, value: bytes | None) -> None:
         """Sets the upstream request header with this lower-case name, or removes it if `value` is None."""
@@ -390,18 +400,15 @@ class Exchange:
         if self.status:
             self.reply.abort()
             return
-        kind = self.header(b"content-type")
-        if kind is not None and kind.startswith(grpc.CONTENT_TYPE):
-            head, text = grpc.grpc_error_response(response.status, response.text, response.headers, kind)
+        content_type = self.header(b"content-type")
+        if content_type is not None and content_type.startswith(grpc.CONTENT_TYPE):
+            head, text = grpc.grpc_error_response(response.status, response.text, response.headers, content_type)
         else:
+            is_routed_error = response.status >= 400 and bool(self.upstream_target)
+            in_json = response.in_json or (is_routed_error and self.chain.speaks_json)
+            wall_s = self.client.proxy.clock.wall_s()
             head, text = build_gateway_response(
-                response.status,
-                response.text,
-                response.headers,
-                self.client.proxy.clock.wall_s(),
-                self.method,
-                in_json=response.in_json
-                or (response.status >= 400 and bool(self.upstream_target) and self.chain.speaks_json),
+                response.status, response.text, response.headers, wall_s, self.method, in_json=in_json
             )
         self.reply.begin_response(head, text)
         self.status = response.status

@@ -5,7 +5,7 @@ boundaries as the gateway, which prevents request smuggling.
 """
 
 import re
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from copy import copy
 from functools import lru_cache
 from itertools import product
@@ -56,11 +56,16 @@ FORWARDED = frozenset(
     ).split()
 )
 """Headers in which proxies describe the original request. They are accepted only from trusted proxies."""
-_UNDERSCORE_SPELLINGS = {
-    b"".join(part for pair in zip(name.split(b"-"), (*between, b""), strict=True) for part in pair)
-    for name in FORWARDED
-    for between in product((b"-", b"_"), repeat=name.count(b"-"))
-} - FORWARDED
+
+
+def _underscore_spellings(name: bytes) -> Iterator[bytes]:
+    """Yields every spelling of a header name in which each hyphen is either retained or replaced by an underscore."""
+    first, *words = name.split(b"-")
+    for separators in product((b"-", b"_"), repeat=len(words)):
+        yield first + b"".join(separator + word for separator, word in zip(separators, words, strict=True))
+
+
+_UNDERSCORE_SPELLINGS = {spelling for name in FORWARDED for spelling in _underscore_spellings(name)} - FORWARDED
 """Underscore spellings of the forwarding headers, which CGI and WSGI servers treat as equal to them."""
 SPECIAL_REQUEST_HEADERS = _HOP_BY_HOP | FORWARDED | _UNDERSCORE_SPELLINGS | {b"content-length", b"host", DESTINATION}
 """Request headers that need special handling. All others are forwarded unchanged."""
@@ -79,6 +84,8 @@ _new_object = object.__new__
 _LOGIN_COOKIE = COOKIE_PREFIX.encode()
 _INTERNAL_CLIENT = INTERNAL_CLIENT.encode()
 _find_sampled_traceparent = re.compile(rb"traceparent:[\t ]*+.{54}[13579bdf]").search
+"""Finds a `traceparent` header whose value ends with an odd hexadecimal digit, which means that it is sampled."""
+_COOKIE_NAME_BYTES = len(b"cookie:")
 
 
 class HeadLayout:
@@ -93,6 +100,7 @@ class HeadLayout:
         self.positions = positions if len(positions) == len(names) else None
         """The position of each header, or None if a name is repeated."""
         self.host_at = positions.get(b"host", -1)
+        """The position of the Host header, or -1 if there is none. The next two attributes have the same form."""
         self.length_at = positions.get(b"content-length", -1)
         self.connection_at = positions.get(b"connection", -1)
         self.forwarded = [(name, at) for at, name in enumerate(names) if name in FORWARDED]
@@ -101,6 +109,7 @@ class HeadLayout:
         self.has_cookie = b"cookie" in positions
         agents_at = [at for at, name in enumerate(names) if name.endswith(b"user-agent")]
         self.user_agents_of = itemgetter(*agents_at) if agents_at else None
+        """Selects the user agent headers from a head's values. It is None if the layout has no such header."""
         self.unmarked_user_agents: object = None
         """The last result of `user_agents_of` without the internal marker. A comparison is faster than a search."""
         self.has_request_id = REQUEST_ID in positions
@@ -108,6 +117,7 @@ class HeadLayout:
         self.is_unique = self.has_request_id or self.has_traceparent
         """Whether the heads carry an ID of their request, so that they are not worth caching."""
         self.uses = 0
+        """The number of heads parsed with this layout, which decides when `pattern` is compiled."""
         self.pattern: re.Pattern[bytes] | None = None
         """Matches a request head with this layout. Its groups are the method, the target and the header values."""
         self.template = b"".join(
@@ -157,9 +167,10 @@ class RequestHead:
             raise HttpError(400, "the host is malformed")
         self.host = host
         self.lines = _strip_internal_marker(_strip_login_cookies(_join_header_lines(lines, cookies)))
-        self.may_have_request_id = REQUEST_ID in (lower := self.lines.lower())
+        lower_lines = self.lines.lower()
+        self.may_have_request_id = REQUEST_ID in lower_lines
         """Whether `lines` may contain an X-Request-Id header. If False, it certainly does not."""
-        self.may_be_sampled = _find_sampled_traceparent(lower)
+        self.may_be_sampled = _find_sampled_traceparent(lower_lines)
         """The match for a sampled `traceparent` header in `lines`, or None if the request has no such header."""
         self.may_be_signed = self.lines.find(HEADER_MARK) >= 0
         """Whether the Authorization header may hold an AWS signature. If False, it certainly does not."""
@@ -174,21 +185,22 @@ class RequestHead:
         head.layout = head._hyphenated_names = None
         lines = fields.lines.copy()
         cookies = []
-        named = fields.connection - _FOR_CONNECTIONS
-        if named:
+        hop_by_hop = fields.connection - _FOR_CONNECTIONS
+        if hop_by_hop:
             # Also hide them from the cache, which must not vary on headers that the upstream has not seen.
-            lines = [line for line in lines if line.partition(b":")[0].lower() not in named]
+            lines = [line for line in lines if line.partition(b":")[0].lower() not in hop_by_hop]
         head._source = b"\r\n".join(lines)
         for line, name, value in fields.interpreted:
             if name in SPECIAL_REQUEST_HEADERS:
                 lines.remove(line)
                 if name in FORWARDED or name == DESTINATION:
                     head.forwarded.append((name, value))
-            elif name == b"cookie" and name not in named:
+            elif name == b"cookie" and name not in hop_by_hop:
                 cookies.append(line)
         head.lines = _strip_internal_marker(_strip_login_cookies(_join_header_lines(lines, cookies)))
-        head.may_have_request_id = REQUEST_ID in (lower := head.lines.lower())
-        head.may_be_sampled = _find_sampled_traceparent(lower)
+        lower_lines = head.lines.lower()
+        head.may_have_request_id = REQUEST_ID in lower_lines
+        head.may_be_sampled = _find_sampled_traceparent(lower_lines)
         head.may_be_signed = head.lines.find(HEADER_MARK) >= 0
         return head
 
@@ -281,19 +293,21 @@ class ResponseHead:
         """Header lines (`name: value` with CRLF), without framing headers other than Content-Length."""
         self.length = length
         """Size of the body that follows (0 for HEAD, regardless of the headers), or None if unknown."""
-        self.may_have_request_id = lines.lower().find(REQUEST_ID) >= 0 if has_request_id is None else has_request_id
+        if has_request_id is None:
+            has_request_id = lines.lower().find(REQUEST_ID) >= 0
+        self.may_have_request_id = has_request_id
         """Whether `lines` may contain an X-Request-Id header. False means that it certainly does not."""
         self._fields: Fields | None = None
 
     @classmethod
     def from_fields(cls, fields: MessageFields[Self]) -> Self:
         lines = fields.lines.copy()
-        named = fields.connection - _HOP_BY_HOP - {b"close", b"content-length"}
+        hop_by_hop = fields.connection - _HOP_BY_HOP - {b"close", b"content-length"}
         for line, name, _ in fields.interpreted:
             if name != b"content-length":
                 lines.remove(line)
-        if named:
-            lines = [line for line in lines if line.partition(b":")[0].lower() not in named]
+        if hop_by_hop:
+            lines = [line for line in lines if line.partition(b":")[0].lower() not in hop_by_hop]
         length = 0 if has_no_body(fields.status) and fields.status != 101 else fields.length
         return cls(fields.status, b"".join(line + b"\r\n" for line in lines), length)
 
@@ -317,12 +331,13 @@ class ResponseHead:
         self, *, remove: Collection[bytes] = (), add: Fields = (), length: int | None = -1
     ) -> "ResponseHead":
         """Returns a copy without the headers in `remove` (lower case) and with `add`. Pass `length` if the body
-        changes.
+        changes; -1 retains the current length.
         """
         lines = self.lines
         if remove:
-            kept = (line for line in lines.splitlines(keepends=True) if line.partition(b":")[0].lower() not in remove)
-            lines = b"".join(kept)
+            lines = b"".join(
+                line for line in lines.splitlines(keepends=True) if line.partition(b":")[0].lower() not in remove
+            )
         lines += b"".join(part for name, value in add for part in (name, b": ", value, b"\r\n"))
         return ResponseHead(self.status, lines, self.length if length == -1 else length)
 
@@ -331,10 +346,11 @@ def split_url(target: str) -> tuple[str, str] | None:
     """Returns the host and path of an absolute-form target, or None."""
     if not target.lower().startswith(("http://", "https://")):
         return None
-    authority, slash, path = target.partition("://")[2].partition("/")
+    _, _, rest = target.partition("://")
+    authority, _, path = rest.partition("/")
     if not is_host(authority.encode("latin-1")):
         return None
-    return authority, slash + path if slash else "/"
+    return authority, "/" + path
 
 
 def parse_header_lines(lines: bytes) -> list[tuple[bytes, bytes]]:
@@ -355,7 +371,8 @@ def _join_header_lines(lines: list[bytes], cookies: list[bytes]) -> bytes:
     """Joins header lines and merges cookies. HTTP/2 splits them (RFC 9113, 8.2.3), but most servers read one header."""
     if len(cookies) > 1:
         lines = [line for line in lines if line not in cookies]
-        lines.append(b"cookie: " + b"; ".join(line[7:].strip() for line in cookies))
+        values = (line[_COOKIE_NAME_BYTES:].strip() for line in cookies)
+        lines.append(b"cookie: " + b"; ".join(values))
     lines.append(b"")
     return b"\r\n".join(lines)
 
@@ -367,26 +384,31 @@ def _strip_login_cookies(lines: bytes) -> bytes:
     """
     if lines.find(_LOGIN_COOKIE) < 0:
         return lines
-    kept = []
+    remaining = []
     for line in lines.splitlines(keepends=True):
-        if line[:7].lower() != b"cookie:":
-            kept.append(line)
+        if line[:_COOKIE_NAME_BYTES].lower() != b"cookie:":
+            remaining.append(line)
             continue
-        pairs = (pair.strip() for pair in line[7:].split(b";"))
-        if others := [pair for pair in pairs if pair and not pair.removeprefix(b"__Host-").startswith(_LOGIN_COOKIE)]:
-            kept.append(b"cookie: %b\r\n" % b"; ".join(others))
-    return b"".join(kept)
+        cookies = (cookie.strip() for cookie in line[_COOKIE_NAME_BYTES:].split(b";"))
+        others = [
+            cookie for cookie in cookies if cookie and not cookie.removeprefix(b"__Host-").startswith(_LOGIN_COOKIE)
+        ]
+        if others:
+            remaining.append(b"cookie: %b\r\n" % b"; ".join(others))
+    return b"".join(remaining)
 
 
 def _strip_internal_marker(lines: bytes) -> bytes:
     """Removes the user agent headers with which a client would pass as one of Orrery's own, and not be logged."""
     if lines.find(_INTERNAL_CLIENT) < 0:
         return lines
-    return b"".join(
-        line
-        for line in lines.splitlines(keepends=True)
-        if not (_INTERNAL_CLIENT in line and line.partition(b":")[0].lower().endswith(b"user-agent"))
-    )
+    remaining = []
+    for line in lines.splitlines(keepends=True):
+        name, _, _ = line.partition(b":")
+        is_marked = _INTERNAL_CLIENT in line and name.lower().endswith(b"user-agent")
+        if not is_marked:
+            remaining.append(line)
+    return b"".join(remaining)
 
 
 def request_head_cache() -> CachingHeaderParser[RequestHead]:
@@ -401,7 +423,7 @@ def response_head_cache() -> CachingHeaderParser[ResponseHead]:
 
 def encode_trailers(fields: Fields) -> bytes:
     """Returns the last chunk with the trailers that may be forwarded."""
-    lines = (b"%b: %b\r\n" % field for field in fields if field[0].lower() not in FORBIDDEN_TRAILERS)
+    lines = (b"%b: %b\r\n" % (name, value) for name, value in fields if name.lower() not in FORBIDDEN_TRAILERS)
     return b"0\r\n%b\r\n" % b"".join(lines)
 
 

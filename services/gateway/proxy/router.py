@@ -64,47 +64,50 @@ class Router:
         return (method, host, target) in self.routing.decisions
 
     def _route(self, exchange: Exchange) -> GatewayResponse | None:
+        """Assigns the request its chain, upstream target and forwarding headers, or returns a rejection.
+
+        A `RoutingDecision` is a plain tuple, so a result that is not a tuple is a rejection.
+        """
         routing = self.routing
         key = exchange.method, exchange.host, exchange.target
         may_be_signed = exchange.head.may_be_signed and routing.table.reads_signatures
         decision = None if may_be_signed else routing.decisions.get(key)
         if decision is None:
+            _, requested_host, target = key
             reads_headers = routing.table.reads_headers or exchange.method == b"OPTIONS"
-            found = (
-                self.resolve_route(exchange) if reads_headers else self.resolve_route_by_shape(exchange, may_be_signed)
-            )
-            if not isinstance(found, tuple):
-                if found.code == NO_ROUTE:
-                    found = route_to_aws(routing, exchange, self.resolve_route, found)
-                if not isinstance(found, tuple):
-                    return found
-            # Do not cache decisions that depend on other headers or on an absolute-form target.
-            elif (
-                len(routing.decisions) < DECISIONS_MAX
-                and not reads_headers
-                and not may_be_signed
-                and exchange.host is key[1]
-                and (routing.secrets is None or routing.secrets.search(key[2]) is None)
-                and len(key[1]) + len(key[2]) <= DECISION_BYTES_MAX
-            ):
-                routing.decisions[key] = found
-            decision = found
-        if may_be_signed or decision[0].route.docs:
-            found = route_to_aws(routing, exchange, self.resolve_route, decision)
-            if not isinstance(found, tuple):
-                return found
-            decision = found
-        chain, onward, prefix, is_for_proxies, is_refused = decision
-        if is_for_proxies and not exchange.client.is_trusted:
+            if reads_headers:
+                result = self.resolve_route(exchange)
+            else:
+                result = self.resolve_route_by_shape(exchange, may_be_signed)
+            if isinstance(result, tuple):
+                # An absolute-form target replaces the host.
+                depends_only_on_key = not reads_headers and not may_be_signed and exchange.host is requested_host
+                if depends_only_on_key and len(routing.decisions) < DECISIONS_MAX:
+                    has_secret = routing.secrets is not None and routing.secrets.search(target) is not None
+                    if not has_secret and len(requested_host) + len(target) <= DECISION_BYTES_MAX:
+                        routing.decisions[key] = result
+            else:
+                if result.code == NO_ROUTE:
+                    result = route_to_aws(routing, exchange, self.resolve_route, result)
+                if not isinstance(result, tuple):
+                    return result
+            decision = result
+        chain, upstream_target, prefix, requires_trusted_proxy, upstream_rejects_host = decision
+        if may_be_signed or chain.route.docs:
+            result = route_to_aws(routing, exchange, self.resolve_route, decision)
+            if not isinstance(result, tuple):
+                return result
+            chain, upstream_target, prefix, requires_trusted_proxy, upstream_rejects_host = result
+        if requires_trusted_proxy and not exchange.client.is_trusted:
             host = exchange.host.decode("latin-1")
             reason = f"only local host names are accepted: no route names {host}, and the peer is not a trusted proxy"
             return GatewayResponse(421, reason, in_json=chain.speaks_json)
         exchange.chain = chain
-        exchange.upstream_target = onward
+        exchange.upstream_target = upstream_target
         exchange.begun_s = self.clock.monotonic_s()
         exchange.timeout_s = chain.timeout_s
-        if not exchange.head.forwarded and not is_refused:
-            # `exchange.sender`, inlined.
+        if not exchange.head.forwarded and not upstream_rejects_host:
+            # Fast path: `exchange.original_client`, inlined for a request without forwarding headers.
             sender = client_from_peer_address(exchange.client.host, exchange.host, self.scheme, exchange.version)
             exchange.cached_original_client = sender
             exchange.lines += sender.lines
@@ -119,47 +122,47 @@ class Router:
         if isinstance(destination, GatewayResponse):
             return destination
         exchange.lines += destination
-        if is_refused and (chain.route.hosts or self.scheme == "https" or self._is_from_trusted_proxy(exchange)):
+        if upstream_rejects_host and (
+            chain.route.hosts or self.scheme == "https" or self._is_from_trusted_proxy(exchange)
+        ):
             # A DNS rebinding page has neither a route nor a certificate for its host name.
             exchange.host = INTERNAL_HOST
         return None
 
-    def _rewrite_destination(self, exchange: Exchange, here: Route) -> bytes | GatewayResponse:
+    def _rewrite_destination(self, exchange: Exchange, source_route: Route) -> bytes | GatewayResponse:
         """Returns the rewritten WebDAV Destination header (RFC 4918, 10.3), or an error. The destination is routed like
         the request target, so that it cannot bypass a route's restrictions.
         """
         destinations = [value.decode("latin-1") for name, value in exchange.head.forwarded if name == DESTINATION]
-        if not destinations or not here.upstream:
+        if not destinations or not source_route.upstream:
             return b""
         host, target = split_url(destinations[0]) or ("", destinations[0])
         if len(destinations) > 1 or "#" in target or not target.startswith("/"):
             return GatewayResponse(400, "the destination is malformed")
-        there = Exchange(exchange.client, exchange.method, target.encode("latin-1"), exchange.head)
-        there.host = exchange.host
-        found = self.resolve_route(there)
-        if isinstance(found, GatewayResponse):
-            return found
-        route = found[0].route
+        probe = Exchange(exchange.client, exchange.method, target.encode("latin-1"), exchange.head)
+        probe.host = exchange.host
+        result = self.resolve_route(probe)
+        if isinstance(result, GatewayResponse):
+            return result
+        chain, upstream_target, *_ = result
+        route = chain.route
         hosts = exchange.host.lower(), exchange.original_client.host.lower()
         is_elsewhere = host and host.lower().encode("latin-1") not in hosts
-        if is_elsewhere or (route.upstream, route.access_rules) != (here.upstream, here.access_rules):
+        is_other_route = route.upstream != source_route.upstream or route.access_rules != source_route.access_rules
+        if is_elsewhere or is_other_route:
             return GatewayResponse(502, "the destination is on another server")
         # Use the server's own view of the URL: Apache rejects another scheme or a bare path.
-        scheme = b"https" if self.routing.upstreams[here.upstream].has_tls else b"http"
-        return b"%b: %b://%b%b\r\n" % (
-            DESTINATION,
-            scheme,
-            here.request_headers.host_override or exchange.host,
-            found[1],
-        )
+        scheme = b"https" if self.routing.upstreams[source_route.upstream].has_tls else b"http"
+        upstream_host = source_route.request_headers.host_override or exchange.host
+        return b"%b: %b://%b%b\r\n" % (DESTINATION, scheme, upstream_host, upstream_target)
 
     def _is_from_trusted_proxy(self, exchange: Exchange) -> bool:
         """Returns whether a trusted proxy forwarded the request. A request whose Host header has the gateway's own port
         does not count, because it may come from a browser on the proxy's host.
         """
         port = exchange.host.partition(b":")[2] or b"80"
-        own = [b"%d" % each for each in (self._port, *self.other_ports)]
-        return exchange.client.is_trusted and bool(exchange.head.forwarded) and port not in own
+        own_ports = [b"%d" % number for number in (self._port, *self.other_ports)]
+        return exchange.client.is_trusted and bool(exchange.head.forwarded) and port not in own_ports
 
     def resolve_route_by_shape(self, exchange: Exchange, may_be_signed: bool) -> RoutingDecision | GatewayResponse:
         """Returns the same result as `resolve_route`, from the decision for an earlier path of the same shape if
@@ -173,32 +176,32 @@ class Router:
         is_signed = may_be_signed or (routing.table.reads_signatures and target.find(TARGET_MARK) >= 0)
         service = _signed_service(exchange) if is_signed else ""
         key = exchange.method, exchange.host, shape, service
-        known = routing.decisions_by_shape.get(key)
-        if known is None:
-            found = self.resolve_route(exchange)
+        cached = routing.decisions_by_shape.get(key)
+        if cached is None:
+            result = self.resolve_route(exchange)
             is_small = len(exchange.host) + len(target) <= DECISION_BYTES_MAX
             has_secret = routing.secrets is not None and routing.secrets.search(target) is not None
-            if is_small and not has_secret and not isinstance(found, GatewayResponse):
+            if is_small and not has_secret and not isinstance(result, GatewayResponse):
                 if len(routing.decisions_by_shape) >= DECISIONS_MAX:
                     routing.decisions_by_shape.clear()
-                routing.decisions_by_shape[key] = found
-            return found
-        chain, _, prefix, is_for_proxies, is_refused = known
+                routing.decisions_by_shape[key] = result
+            return result
+        chain, _, prefix, requires_trusted_proxy, upstream_rejects_host = cached
         if chain.route.rewrite:
             target, prefix = _rewrite_target(chain.route, target.decode("latin-1"))
-        return chain, target, prefix, is_for_proxies, is_refused
+        return chain, target, prefix, requires_trusted_proxy, upstream_rejects_host
 
     def resolve_route(self, exchange: Exchange, aws_service: str = "") -> RoutingDecision | GatewayResponse:
         """Returns the routing decision. With `aws_service`, only the routes for that API match."""
         target = exchange.target.decode("latin-1")
         if not target.startswith("/"):
-            found = split_url(target)
-            if found is None:
+            url = split_url(target)
+            if url is None:
                 return GatewayResponse(400, "the request target is neither a path nor an HTTP URL")
-            authority, target = found
+            authority, target = url
             exchange.host = authority.encode("latin-1")  # RFC 9112, 3.2.2: the Host header is then ignored.
-        raw = target.partition("?")[0]
-        path = normalize_path(raw) if "%" in raw or "//" in raw else raw
+        raw_path = target.partition("?")[0]
+        path = normalize_path(raw_path) if "%" in raw_path or "//" in raw_path else raw_path
         host, is_public = _parse_host(exchange.host)
         if is_public and self.is_foreign_host is not None:
             is_public = self.is_foreign_host(host)
@@ -206,28 +209,34 @@ class Router:
         if chain is None:
             return GatewayResponse(404, NO_ROUTE_TEXT, code=NO_ROUTE)
         route = chain.route
-        if not route.dot_segments and has_dot_segments(raw):
+        if not route.dot_segments and has_dot_segments(raw_path):
             return GatewayResponse(400, "the path contains a . or .. segment", in_json=chain.speaks_json)
-        if _is_unambiguous_path(raw) is None or "./" in raw:
-            other = self._find_chain(host, normalize_path_leniently(raw), exchange, aws_service, is_loose=True)
-            if other is not None and route.could_bypass_rules_of(other.route):
-                if other is not self._find_chain(host, path.rstrip("/"), exchange, aws_service):
+        if _is_unambiguous_path(raw_path) is None or "./" in raw_path:
+            lenient_chain = self._find_chain(
+                host, normalize_path_leniently(raw_path), exchange, aws_service, is_loose=True
+            )
+            if lenient_chain is not None and route.could_bypass_rules_of(lenient_chain.route):
+                if lenient_chain is not self._find_chain(host, path.rstrip("/"), exchange, aws_service):
                     reason = "the path is ambiguous: a server could read it as a restricted or rate-limited path"
-                    return GatewayResponse(400, reason, in_json=chain.speaks_json or other.speaks_json)
+                    return GatewayResponse(400, reason, in_json=chain.speaks_json or lenient_chain.speaks_json)
                 # Many frameworks append a slash to every path.
-                chain = other
-                route = other.route
-        onward, prefix = _rewrite_target(route, target) if route.rewrite else (target.encode("latin-1"), b"")
+                chain = lenient_chain
+                route = lenient_chain.route
+        if route.rewrite:
+            upstream_target, prefix = _rewrite_target(route, target)
+        else:
+            upstream_target = target.encode("latin-1")
+            prefix = b""
         if is_public and route.aws_service and is_localstack_host(host):
             is_public = False
-        is_for_proxies = is_public and self._is_for_this_machine and not route.hosts
-        is_refused = (
+        requires_trusted_proxy = is_public and self._is_for_this_machine and not route.hosts
+        upstream_rejects_host = (
             is_public
             and bool(route.upstream)
             and not route.aws_service  # The signature covers the Host header.
             and is_builtin_service(self.routing.upstreams[route.upstream].spec)
         )
-        return chain, onward, prefix, is_for_proxies, is_refused
+        return chain, upstream_target, prefix, requires_trusted_proxy, upstream_rejects_host
 
     def _find_chain(
         self, host: str, path: str, exchange: Exchange, aws_service: str, *, is_loose: bool = False
@@ -253,13 +262,15 @@ def _signed_service(exchange: Exchange) -> str:
 
 def _rewrite_target(route: Route, target: str) -> tuple[bytes, bytes]:
     """Applies a route's `rewrite`. Returns the upstream path and query, and the removed path prefix."""
-    raw, mark, query = target.partition("?")
+    raw_path, mark, query = target.partition("?")
     prefix = b""
     if route.rewrite == "/*":
         # Servers prepend the prefix to their links. Two leading slashes would let a client choose the host.
-        outside = raw.removesuffix(strip_segments(raw, route.path.count("/") - 1)).strip("/\\")
-        prefix = f"/{outside}".encode("latin-1") if outside else b""
-    return (rewrite_path(raw, route.path, route.rewrite) + mark + query).encode("latin-1"), prefix
+        rest = strip_segments(raw_path, route.path.count("/") - 1)
+        removed = raw_path.removesuffix(rest).strip("/\\")
+        prefix = f"/{removed}".encode("latin-1") if removed else b""
+    path = rewrite_path(raw_path, route.path, route.rewrite)
+    return (path + mark + query).encode("latin-1"), prefix
 
 
 @lru_cache(maxsize=4096)

@@ -48,6 +48,7 @@ class Proxy(Router):
 
     # Without slots, CPython accesses attributes more slowly if there are more than 30.
     __slots__ = (
+        "_all_closed",
         "_connections",
         "_connections_max",
         "_durations",
@@ -55,13 +56,12 @@ class Proxy(Router):
         "_is_pipeline_active",
         "_long_lived",
         "_net",
-        "_new",
-        "_none_left",
+        "_new_connections",
         "_requests",
         "_server",
         "_shares_port",
         "_sweep_delay_s",
-        "_sweeping",
+        "_sweep_timer",
         "_tls",
         "_trusted",
         "access_log",
@@ -134,11 +134,12 @@ class Proxy(Router):
         self._long_lived: dict[Exchange, None] = {}
         """Exchanges whose responses must end when their credential expires."""
         self._connections: dict[DownstreamConnection | Http2DownstreamConnection, None] = {}
-        self._new: dict[DownstreamConnection | Http2DownstreamConnection, None] = {}
+        self._new_connections: dict[DownstreamConnection | Http2DownstreamConnection, None] = {}
+        """The connections that may not have sent data yet, oldest first. Silent ones are evicted first."""
         self._connections_max = connection_limit(limits.connections_max)
-        self._none_left = asyncio.Event()
+        self._all_closed = asyncio.Event()
         self._server: asyncio.Server | None = None
-        self._sweeping: asyncio.TimerHandle | None = None
+        self._sweep_timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         return len(self._connections)
@@ -186,13 +187,13 @@ class Proxy(Router):
         try:
             async with asyncio.timeout(within_s):
                 while self._connections:
-                    self._none_left.clear()
-                    await self._none_left.wait()
+                    self._all_closed.clear()
+                    await self._all_closed.wait()
         except TimeoutError:
             for connection in tuple(self._connections):
                 connection.abort()
-        if self._sweeping is not None:
-            self._sweeping.cancel()
+        if self._sweep_timer is not None:
+            self._sweep_timer.cancel()
 
     def drain_connections(self, reason: str) -> None:
         """Makes clients reconnect, and fails their stalled requests to the cluster's own services. Other
@@ -204,14 +205,14 @@ class Proxy(Router):
 
     def _fail_stalled_requests(self, reason: str, servers: Collection[str] | None = None) -> None:
         """Fails the idle requests to the cluster's own services, or only those to the addresses `servers`."""
-        own = {name for name, upstream in self.routing.upstreams.items() if upstream.spec.cluster_service}
-        chains: set[object] = {chain for chain in self.routing.chains if chain.route.upstream in own}
+        service_upstreams = {name for name, upstream in self.routing.upstreams.items() if upstream.spec.cluster_service}
+        chains: set[object] = {chain for chain in self.routing.chains if chain.route.upstream in service_upstreams}
         for connection in tuple(self._connections):
             for exchange in connection.exchanges():
                 if servers is not None and exchange.server not in servers:
                     continue
-                is_own = exchange.upstream_target and exchange.chain in chains
-                if is_own and self.now_s - exchange.touched_s >= STREAM_IDLE_S_MAX:
+                is_for_cluster_service = exchange.upstream_target and exchange.chain in chains
+                if is_for_cluster_service and self.now_s - exchange.touched_s >= STREAM_IDLE_S_MAX:
                     if exchange.responder is not None:
                         exchange.responder.cancel()
                     # Not 504: its gRPC status is DEADLINE_EXCEEDED, which clients do not retry.
@@ -228,12 +229,16 @@ class Proxy(Router):
             self.request_ids.assign(exchange)
         else:
             exchange.lines = exchange.head.lines
-        if (exchange.head.may_be_sampled or self.starts_traces) and self.sampler and self.sampler.tracer.is_enabled:
+        may_be_traced = exchange.head.may_be_sampled or self.starts_traces
+        if may_be_traced and self.sampler and self.sampler.tracer.is_enabled:
             self.sampler.start(exchange)
         if self.shedder is not None and self.shedder.share and self.shedder.should_reject():
             # Routing is the work that is being shed, so only a cached decision selects the error format.
-            known = self.routing.decisions.get((exchange.method, exchange.host, exchange.target))
-            in_json = known is not None and known[0].speaks_json
+            decision = self.routing.decisions.get((exchange.method, exchange.host, exchange.target))
+            in_json = False
+            if decision is not None:
+                chain, _, _, _, _ = decision
+                in_json = chain.speaks_json
             exchange.respond(
                 GatewayResponse(503, "the gateway is overloaded", RETRY_AFTER_HEADERS, in_json, OVERLOADED)
             )
@@ -255,6 +260,7 @@ class Proxy(Router):
         exchange.respond(response)
 
     def run_filters(self, exchange: Exchange) -> None:
+        """Runs the filters that have not admitted the request yet, and then its handler."""
         chain = exchange.chain
         filters = chain.filters
         if exchange.admitted:
@@ -314,9 +320,9 @@ class Proxy(Router):
             latency.counts[bucket] += 1
             latency.sum_s += took_s
             if chain.endings:
-                for at, ended in chain.endings:
-                    if at < exchange.admitted:
-                        ended(exchange, exchange.status)
+                for filter_index, on_end in chain.endings:
+                    if filter_index < exchange.admitted:
+                        on_end(exchange, exchange.status)
         else:
             took_s = 0.0
             durations.counts[0] += 1
@@ -328,34 +334,33 @@ class Proxy(Router):
             self.access_log.add(exchange, took_s, self.routing.secrets)
 
     def on_connected(self, connection: DownstreamConnection | Http2DownstreamConnection) -> None:
-        self._connections[connection] = self._new[connection] = None
+        self._connections[connection] = None
+        self._new_connections[connection] = None
 
     def on_disconnected(self, connection: DownstreamConnection | Http2DownstreamConnection) -> None:
         self._connections.pop(connection, None)
-        self._new.pop(connection, None)
+        self._new_connections.pop(connection, None)
         if not self._connections:
-            self._none_left.set()
+            self._all_closed.set()
 
     def _accept(self) -> asyncio.Protocol:
         if len(self._connections) >= self._connections_max:
-            old = pick_connection_to_evict(self._connections, self._new)
-            if old is None:
+            evicted = pick_connection_to_evict(self._connections, self._new_connections)
+            if evicted is None:
                 return RejectingProtocol()
-            del self._connections[old]
-            old.abort()
+            del self._connections[evicted]
+            evicted.abort()
         return DownstreamConnection(self)
 
     def _check_timeouts(self) -> None:
-        waited_s, self._sweep_delay_s = self._sweep_delay_s, aligned_delay_s(SWEEP_S)
-        self._sweeping = asyncio.get_running_loop().call_later(self._sweep_delay_s, self._check_timeouts)
+        scheduled_delay_s = self._sweep_delay_s
+        self._sweep_delay_s = aligned_delay_s(SWEEP_S)
+        self._sweep_timer = asyncio.get_running_loop().call_later(self._sweep_delay_s, self._check_timeouts)
         now_s = self.clock.monotonic_s()
         if self.shedder is not None:
-            self.shedder.observe_delay(now_s - self.now_s - waited_s)
+            self.shedder.observe_delay(now_s - self.now_s - scheduled_delay_s)
         self.now_s = now_s
-        if self.tcp_memory_share is not None and (self._connections or self.write_s_max < self.limits.write_s_max):
-            is_short = self.tcp_memory_share() > TCP_MEMORY_SHARE_MAX
-            patience_s = self.write_s_max / 2 if is_short else self.write_s_max * 2
-            self.write_s_max = min(max(patience_s, WRITE_S_MIN), self.limits.write_s_max)
+        self._adjust_write_timeout()
         for connection in tuple(self._connections):
             connection.check_timeouts(now_s)
         if len(self.routing.decisions) >= DECISIONS_MAX:
@@ -368,5 +373,14 @@ class Proxy(Router):
                     self._fail_stalled_requests("the server has become unreachable", servers)
         if self._long_lived:
             wall_s = self.clock.wall_s()
-            for exchange in [each for each in self._long_lived if each.credential_expiry_s <= wall_s]:
+            expired = [exchange for exchange in self._long_lived if exchange.credential_expiry_s <= wall_s]
+            for exchange in expired:
                 end_long_lived_response(exchange)
+
+    def _adjust_write_timeout(self) -> None:
+        """Halves `write_s_max` while TCP buffers use too much memory, and otherwise doubles it up to its limit."""
+        is_reduced = self.write_s_max < self.limits.write_s_max
+        if self.tcp_memory_share is not None and (self._connections or is_reduced):
+            is_memory_short = self.tcp_memory_share() > TCP_MEMORY_SHARE_MAX
+            timeout_s = self.write_s_max / 2 if is_memory_short else self.write_s_max * 2
+            self.write_s_max = min(max(timeout_s, WRITE_S_MIN), self.limits.write_s_max)

@@ -41,13 +41,12 @@ class Upstream(UpstreamAttempts):
         self._source = source
         self._balancer: Balancer[Server] = make_balancer(spec.balancing, random)
         self._key_of = spec.balancing.key_function()
-        self._stickiness = (
-            SessionAffinity(spec.balancing.cookie, self._balancer)
-            if isinstance(self._balancer, StickyBalancer)
-            else None
-        )
-        self._kind = ResponseTimingConnection if spec.slow_ms else UpstreamConnection
-        self._queue: dict[PendingRequest, None] | None = {} if self._key_of is None else None
+        """Returns the key by which a request is assigned to a server. It is None without server affinity."""
+        self._stickiness: SessionAffinity[Server] | None = None
+        if isinstance(self._balancer, StickyBalancer):
+            self._stickiness = SessionAffinity(spec.balancing.cookie, self._balancer)
+        self._connection_class = ResponseTimingConnection if spec.slow_ms else UpstreamConnection
+        self._shared_queue: dict[PendingRequest, None] | None = {} if self._key_of is None else None
         """Requests waiting for a connection to any server; None if requests have server affinity."""
         self._servers = UpstreamServers(
             self._new_server,
@@ -111,7 +110,9 @@ class Upstream(UpstreamAttempts):
 
     @property
     def pending_count(self) -> int:
-        return sum(len(server.pool.waiting) for server in self._servers) if self._queue is None else len(self._queue)
+        if self._shared_queue is not None:
+            return len(self._shared_queue)
+        return sum(len(server.pool.waiting) for server in self._servers)
 
     # Called by routes.
 
@@ -120,9 +121,9 @@ class Upstream(UpstreamAttempts):
         exchange.attempts = 1
         if exchange.spans is not None:
             exchange.spans.start_attempt(exchange, self.name)
-        server = (
-            self._pick_server(exchange) if self._key_of is not None else self._balancer.pick(None, exchange.tried, 0)
-        )
+        # Without server affinity, the balancer is called directly, which saves the calls in `_pick_server`.
+        has_affinity = self._key_of is not None
+        server = self._pick_server(exchange) if has_affinity else self._balancer.pick(None, exchange.tried, 0)
         if server is None:
             self.fail_request(exchange, 503, "no servers", "no server is known")
             return
@@ -186,7 +187,8 @@ class Upstream(UpstreamAttempts):
 
     def _pick_server(self, exchange: Exchange) -> Server | None:
         """Selects the server for a request, and sets the affinity cookie if balancing is sticky."""
-        server = self._servers.pick(self._key_of(exchange) if self._key_of is not None else None, exchange.tried)
+        key = self._key_of(exchange) if self._key_of is not None else None
+        server = self._servers.pick(key, exchange.tried)
         if server is not None and self._stickiness is not None:
             self._stickiness.set_cookie(exchange, server)
         return server
@@ -196,7 +198,7 @@ class Upstream(UpstreamAttempts):
     def _new_server(self, endpoint: Endpoint, record: OutlierRecord) -> Server:
         spec = self.spec
         health = spec.health.new_health_state() if spec.health is not None else None
-        pool: ServerPool = ConnectionPool(spec.pool, spec.connections_max, self._random, self._queue)
+        pool: ServerPool = ConnectionPool(spec.pool, spec.connections_max, self._random, self._shared_queue)
         return Server(endpoint, record, health, pool)
 
     def _send_on_new_connection(self, exchange: Exchange | None, server: Server) -> None:
@@ -226,30 +228,30 @@ class Upstream(UpstreamAttempts):
 
     def _find_server_with_capacity(self, exchange: Exchange) -> Server | None:
         """Returns a server that can take the request immediately, unless requests have server affinity."""
-        if self._queue is None:
+        if self._shared_queue is None:
             return None
         others = (server for server in self._servers if server.is_usable and server not in exchange.tried)
         return next((server for server in others if server.pool.has_capacity), None)
 
     async def _connect(self, exchange: Exchange | None, server: Server) -> None:
-        connection = self._kind(self, server)
+        connection = self._connection_class(self, server)
         if exchange is not None:
             exchange.server = server.address
         attempt = exchange.attempts if exchange is not None else 0
         try:
-            fault = await self.connect_server(server, connection)
+            error_status = await self.connect_server(server, connection)
         except asyncio.CancelledError:
             server.in_flight -= 1
             server.pool.on_connect_failed()
             raise
         if exchange is not None and not exchange.is_current_attempt(attempt):
-            exchange = None
-        if fault:
+            exchange = None  # The request no longer needs the connection, which goes to the pool instead.
+        if error_status:
             server.in_flight -= 1
             server.pool.on_connect_failed()
             self._dispatch_pending(server)
             if exchange is not None:
-                self.on_connect_failed(exchange, server, fault)
+                self.on_connect_failed(exchange, server, error_status)
             return
         server.pool.on_connected(connection, self.now_s)
         if exchange is None:
@@ -274,10 +276,10 @@ class Upstream(UpstreamAttempts):
 
     def _dispatch_pending(self, server: Server) -> None:
         """Assigns idle connections, or slots for new ones, to waiting requests."""
-        if self._queue is not None and not server.is_usable:
+        if self._shared_queue is not None and not server.is_usable:
             return  # Other servers will take them.
-        while (turn := server.pool.serve_next_waiter()) is not None:
-            pending, connection = turn
+        while (assignment := server.pool.serve_next_waiter()) is not None:
+            pending, connection = assignment
             pending.cancel()
             pending.exchange.touched_s = self.now_s
             server.in_flight += 1
@@ -301,13 +303,15 @@ class Upstream(UpstreamAttempts):
                 self._dispatch_pending(server)  # The server may be new or have recovered.
         for server in self._servers.run_maintenance(now_s):
             if server.pool.has_capacity:
-                server.last_connect_s = inf  # Until `reached`.
+                server.last_connect_s = inf  # Prevents further probes until this one has a result.
                 self._send_on_new_connection(None, server)
 
     def _on_endpoints_changed(self, endpoints: EndpointSet) -> None:
-        key = self.spec.endpoint or ("grpc" if self.spec.protocol == "h2" else "")
-        if key:
-            endpoints = with_metadata_addresses(endpoints, key)
+        address_key = self.spec.endpoint
+        if not address_key and self.spec.protocol == "h2":
+            address_key = "grpc"
+        if address_key:
+            endpoints = with_metadata_addresses(endpoints, address_key)
         for server in self._servers.replace_endpoints(endpoints, self.now_s):
             self._retire_server(server)
         self._needs_maintenance |= any(server.is_unreachable for server in self._servers)

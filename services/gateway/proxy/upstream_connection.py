@@ -28,15 +28,17 @@ class UpstreamConnection(asyncio.Protocol):
         self._upstream = upstream
         self._reader: ResponseReader[ResponseHead] = ResponseReader(LIMITS, upstream.known_heads)
         self._exchange: Exchange | None = None
+        """The exchange in progress. It is None while the connection is idle, and once a retry has been decided."""
         self._is_reused = False
         self._is_reading = True
-        self._has_begun = False
+        self._has_response_begun = False
+        """Whether any byte of the current response has arrived."""
         self._status = 0
         """The status of the final response, once its head has arrived."""
         self._keep_alive = False
         self._is_tunnel = False
-        self._has_sent = False
-        self._good_below = 500
+        self._has_sent_request = False
+        self._failure_status_min = 500
         """The lowest HTTP status code that does not count as a success of the upstream server."""
 
     # Called by the client side.
@@ -61,10 +63,10 @@ class UpstreamConnection(asyncio.Protocol):
         host = exchange.host
         head = b"".join((method, b" ", target, b" HTTP/1.1\r\nhost: ", host, b"\r\n", lines, b"\r\n"))
         if exchange.has_body:
-            self._has_sent = False
+            self._has_sent_request = False
             self._send_body(exchange, head)
         else:
-            self._has_sent = True
+            self._has_sent_request = True
             self.transport.write(head)
         exchange.client.on_responder_assigned()
 
@@ -72,19 +74,21 @@ class UpstreamConnection(asyncio.Protocol):
         self._send_body(exchange)
 
     def _send_body(self, exchange: Exchange, *head: bytes) -> None:
-        pieces = exchange.chunks
-        if exchange.has_body and exchange.head.length is None and not self._is_tunnel:
-            if self._has_sent:
+        """Sends the buffered chunks of the request body, preceded by the request `head` if it is given."""
+        chunks = exchange.chunks
+        is_chunked = exchange.has_body and exchange.head.length is None and not self._is_tunnel
+        if is_chunked:
+            if self._has_sent_request:
                 return
             # Coalesce into one chunk, so that one-byte chunks from a client cannot amplify the server's work.
-            data = b"".join(pieces)
-            pieces = [b"%x\r\n" % len(data), data, b"\r\n"] if data else []
+            data = b"".join(chunks)
+            chunks = [b"%x\r\n" % len(data), data, b"\r\n"] if data else []
             if exchange.has_ended:
-                pieces.append(encode_trailers(exchange.upstream_trailers()))
-        if pieces or head:
-            self.transport.writelines((*head, *pieces))
+                chunks.append(encode_trailers(exchange.upstream_trailers()))
+        if chunks or head:
+            self.transport.writelines((*head, *chunks))
             exchange.chunks.clear()
-        self._has_sent = exchange.has_ended
+        self._has_sent_request = exchange.has_ended
 
     def set_reading(self, *, reads: bool) -> None:
         if reads is not self._is_reading and not self.transport.is_closing():
@@ -120,8 +124,8 @@ class UpstreamConnection(asyncio.Protocol):
         if exchange is None:
             self.transport.abort()  # Unsolicited data.
             return
-        if not self._has_begun:
-            self._has_begun = True
+        if not self._has_response_begun:
+            self._has_response_begun = True
             if exchange.method != b"HEAD" and self._try_fast_path(exchange, data):
                 return
         exchange.touched_s = exchange.client.proxy.now_s
@@ -141,14 +145,14 @@ class UpstreamConnection(asyncio.Protocol):
             return False
         if head.status >= 400 and head.status in exchange.chain.retries.statuses:
             return False
-        left = head.length - len(body)
-        if left < 0:
+        missing_bytes = head.length - len(body)
+        if missing_bytes < 0:
             return False
         exchange.reply.begin_response(head, body)
         self._status = head.status
-        if left:
+        if missing_bytes:
             self._keep_alive = True
-            self._reader.skip_head(left)
+            self._reader.skip_head(missing_bytes)
             exchange.touched_s = exchange.client.proxy.now_s
         else:
             self._finish_response(exchange, is_usable=exchange.has_ended)
@@ -157,46 +161,48 @@ class UpstreamConnection(asyncio.Protocol):
     def _handle_events(self, exchange: Exchange, events: Sequence[Any]) -> None:
         reader = self._reader
         head = None
-        fault = ""
-        is_taken_back = False
-        pieces: list[bytes] = []
+        error_text = ""
+        will_retry = False
+        chunks: list[bytes] = []
         trailers: Fields = ()
         for event in events:
             if isinstance(event, bytes):
-                pieces.append(event)
+                chunks.append(event)
             elif isinstance(event, MessageEnd):
                 trailers = event.trailers
             elif not isinstance(event, IncomingResponse):
-                fault = event.message
+                error_text = event.message
             elif event.status < 200 and event.status != 101:
                 exchange.client.send_informational(event.fields.view)
             elif event.status == 101 and not exchange.is_upgrade:
-                fault = "the server switched protocols without an upgrade request"
+                error_text = "the server switched protocols without an upgrade request"
             else:
                 head = event.fields.view
                 self._status = event.status
                 self._keep_alive = event.keep_alive
-        if fault:
-            self._on_protocol_error(fault)
+        if error_text:
+            self._on_protocol_error(error_text)
             return
         # Coalesce the body's chunks into one write.
-        body = pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        body = chunks[0] if len(chunks) == 1 else b"".join(chunks)
         if head is not None:
             if head.status == 101:
                 self._is_tunnel = True
                 body = reader.switch_protocol()
             elif head.length != 0 and not reader.has_body:
+                # The parsed head does not depend on the method, but the response to HEAD has no body.
                 head = ResponseHead(head.status, head.lines, 0)
             if head.status >= 400 and self._upstream.should_retry(exchange, self.server, head):
                 self._exchange = None
-                is_taken_back = True
+                will_retry = True
             else:
                 exchange.reply.begin_response(head, body)
         elif body and self._exchange is not None:
             exchange.reply.write(body)
-        if is_taken_back or (reader.state is COMPLETE and self._exchange is not None):
+        is_complete = reader.state is COMPLETE
+        if will_retry or (is_complete and self._exchange is not None):
             # Bytes after a response would be read as the next request's response, so do not reuse the connection.
-            is_usable = reader.state is COMPLETE and self._keep_alive and exchange.has_ended and not reader.unread
+            is_usable = is_complete and self._keep_alive and exchange.has_ended and not reader.unread
             if is_usable:
                 reader.start_next_message()
             self._finish_response(exchange, trailers, is_usable=is_usable)
@@ -214,7 +220,7 @@ class UpstreamConnection(asyncio.Protocol):
         self._upstream.release_connection(self, is_usable=False)
         if self._is_tunnel:
             exchange.reply.end()
-        elif not self._has_begun:
+        elif not self._has_response_begun:
             # A server may close an idle connection just as a request arrives. That is not a server failure.
             self._upstream.on_connection_lost(exchange, None if self._is_reused else self.server, _CLOSED)
         else:
@@ -230,20 +236,20 @@ class UpstreamConnection(asyncio.Protocol):
             self._exchange.client.set_body_paused(False)
 
     def _finish_response(self, exchange: Exchange, trailers: Fields = (), *, is_usable: bool) -> None:
-        if self._status < self._good_below:
+        if self._status < self._failure_status_min:
             record = self.server.record
             record.successes += 1
             record.consecutive = 0
-        was_taken_back = self._exchange is None
+        will_retry = self._exchange is None
         self._exchange = None
-        self._has_begun = False
+        self._has_response_begun = False
         self._status = 0
         self.touched_s = exchange.client.proxy.now_s
         self._is_reused = True
         if not self._is_reading:
             self.set_reading(reads=True)
         self._upstream.release_connection(self, is_usable=is_usable)
-        if was_taken_back:
+        if will_retry:
             self._upstream.schedule_retry(exchange)
         else:
             exchange.reply.end(trailers)
@@ -268,9 +274,10 @@ class ResponseTimingConnection(UpstreamConnection):
 
     def data_received(self, data: bytes) -> None:
         exchange = self._exchange
-        if exchange is not None and not self._has_begun:
-            is_slow = exchange.client.proxy.clock.monotonic_s() - self._begun_s > self._upstream.spec.slow_ms / 1000
-            self._good_below = 0 if is_slow else 500
+        if exchange is not None and not self._has_response_begun:
+            elapsed_s = exchange.client.proxy.clock.monotonic_s() - self._begun_s
+            is_slow = elapsed_s > self._upstream.spec.slow_ms / 1000
+            self._failure_status_min = 0 if is_slow else 500
             if is_slow:
                 self._upstream.record_failure(self.server)
         super().data_received(data)

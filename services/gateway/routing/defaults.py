@@ -172,13 +172,15 @@ def append_default_routes(file: RouteFile, defaults: RouteFile) -> RouteFile:
     names: dict[str, str] = {}
     upstreams = dict(file.upstreams)
     for name, spec in defaults.upstreams.items():
-        names[name] = name
-        while upstreams.setdefault(names[name], spec) != spec:
-            names[name] = f"default-{names[name]}"
+        new_name = name
+        while new_name in upstreams and upstreams[new_name] != spec:
+            new_name = f"default-{new_name}"
+        upstreams.setdefault(new_name, spec)
+        names[name] = new_name
     taken = [route.match_criteria for route in file.routes]
-    behind = (
+    appended = (
         msgspec.structs.replace(route, upstream=names.get(route.upstream, ""))
         for route in defaults.routes
         if route.match_criteria not in taken
     )
-    return RouteFile((*file.routes, *behind), upstreams, file.issuers, logins=file.logins)
+    return RouteFile((*file.routes, *appended), upstreams, file.issuers, logins=file.logins)

@@ -33,42 +33,45 @@ def parse_routes(text: str, file: str = "routes") -> RouteFile:
     if len(text) > BYTES_MAX:
         raise InvalidRouteFile(f"{file}: longer than {BYTES_MAX} bytes")
     try:
-        found = parse_toml(text)
+        document = parse_toml(text)
     except ValueError as error:
         raise InvalidRouteFile(f"{file}: {error}") from error
-    where = _ErrorLocator(file, text)
-    unknown = found.keys() - {"defaults", "routes", "upstreams", "issuers", "logins"}
+    locator = _ErrorLocator(file, text)
+    unknown = document.keys() - {"defaults", "routes", "upstreams", "issuers", "logins"}
     if unknown:
-        raise where.error("", 0, min(unknown), "unknown key; known here: defaults, routes, upstreams, issuers, logins")
-    defaults = found.get("defaults")
+        raise locator.error(
+            "", 0, min(unknown), "unknown key; known here: defaults, routes, upstreams, issuers, logins"
+        )
+    defaults = document.get("defaults")
     if not isinstance(defaults, bool | None):
-        raise where.error("", 0, "defaults", "must be true or false")
-    upstreams = _parse_named_tables(found, "upstreams", UpstreamSpec, where)
-    issuers = _parse_named_tables(found, "issuers", IssuerOptions, where)
-    logins = _parse_named_tables(found, "logins", LoginOptions, where)
-    routes = found.get("routes", [])
+        raise locator.error("", 0, "defaults", "must be true or false")
+    upstreams = _parse_named_tables(document, "upstreams", UpstreamSpec, locator)
+    issuers = _parse_named_tables(document, "issuers", IssuerOptions, locator)
+    logins = _parse_named_tables(document, "logins", LoginOptions, locator)
+    routes = document.get("routes", [])
     if not isinstance(routes, list):
         raise InvalidRouteFile(f"{file}: routes are an array of tables, [[routes]]")
-    made: list[Route] = []
+    parsed: list[Route] = []
     for number, table in enumerate(routes):
-        route = _convert_table(table, Route, where, "[[routes]]", number)
+        route = _convert_table(table, Route, locator, "[[routes]]", number)
         for key, name in route.upstreams():
             if name not in upstreams:
-                raise where.error("[[routes]]", number, key, _unknown_name_message(name, upstreams))
+                raise locator.error("[[routes]]", number, key, _unknown_name_message(name, upstreams))
         if (reason := _auth_error(route, issuers, logins)) is not None:
-            raise where.error("[[routes]]", number, "auth", reason)
-        made.append(route)
+            raise locator.error("[[routes]]", number, "auth", reason)
+        parsed.append(route)
     for name, login in logins.items():
-        callback = login.endpoint_paths[0]
-        paths = [route.path for route in made if route.auth is not None and route.auth.login == name]
-        if paths and not any(path.endswith("*") and callback.startswith(path[:-1]) for path in paths):
+        callback, *_ = login.endpoint_paths
+        paths = [route.path for route in parsed if route.auth is not None and route.auth.login == name]
+        matches_callback = any(path.endswith("*") and callback.startswith(path[:-1]) for path in paths)
+        if paths and not matches_callback:
             reason = f"no route with this login matches {callback}; choose a path below one of its routes"
-            raise where.error(f"[logins.{name}]", 0, "redirect_url", reason)
-    if not made and not defaults:
+            raise locator.error(f"[logins.{name}]", 0, "redirect_url", reason)
+    if not parsed and not defaults:
         raise InvalidRouteFile(
             f"{file}: it has no [[routes]]; rejected because a truncated file would remove all routes"
         )
-    return RouteFile(tuple(made), upstreams, issuers, defaults, logins)
+    return RouteFile(tuple(parsed), upstreams, issuers, defaults, logins)
 
 
 def _auth_error(route: Route, issuers: dict[str, IssuerOptions], logins: dict[str, LoginOptions]) -> str | None:
@@ -97,30 +100,31 @@ def _unknown_name_message(name: str, known: Iterable[str]) -> str:
 
 
 def _parse_named_tables(
-    found: dict[str, object], key: str, kind: type[StructT], where: _ErrorLocator
+    document: dict[str, object], key: str, kind: type[StructT], locator: _ErrorLocator
 ) -> dict[str, StructT]:
     """Parses the route file's TOML tables named `[key.NAME]`."""
-    tables = found.get(key, {})
+    tables = document.get(key, {})
     if not isinstance(tables, dict):
-        raise where.error("", 0, key, f"{key} are tables, [{key}.NAME]")
-    made: dict[str, StructT] = {}
+        raise locator.error("", 0, key, f"{key} are tables, [{key}.NAME]")
+    parsed: dict[str, StructT] = {}
     for name, table in tables.items():
-        made[name] = _convert_table(table, kind, where, f"[{key}.{name}]", 0)
+        parsed[name] = _convert_table(table, kind, locator, f"[{key}.{name}]", 0)
         try:
             check_name(name)
         except InvalidRouteField as error:
-            raise where.error(f"[{key}.{name}]", 0, "", str(error)) from error
-    return made
+            raise locator.error(f"[{key}.{name}]", 0, "", str(error)) from error
+    return parsed
 
 
-def _convert_table(table: object, kind: type[StructT], where: _ErrorLocator, header: str, number: int) -> StructT:
+def _convert_table(table: object, kind: type[StructT], locator: _ErrorLocator, header: str, number: int) -> StructT:
     try:
         return msgspec.convert(table, kind)
     except msgspec.ValidationError as error:
         cause = error.__cause__
         if isinstance(cause, InvalidRouteField):
-            raise where.error(header, number, cause.field, str(cause)) from error
+            raise locator.error(header, number, cause.field, str(cause)) from error
         # A field of an inline table has no line of its own, so report the table's key.
-        named = _PLACE.search(str(error)) or _FIELD.search(str(error))
-        field = named[1] if named else ""
-        raise where.error(header, number, field, str(error).partition(" - at")[0]) from error
+        match = _PLACE.search(str(error)) or _FIELD.search(str(error))
+        field = match[1] if match else ""
+        reason, _, _ = str(error).partition(" - at")
+        raise locator.error(header, number, field, reason) from error

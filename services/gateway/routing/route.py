@@ -134,13 +134,17 @@ class Route(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
         """Returns whether this route could bypass the access rules or limits of `other` if a server confuses their
         paths.
         """
-        limits = other.rate_limits, other.in_flight
-        return other.access_rules not in ((None, None), self.access_rules) or (
-            self.upstream == other.upstream and limits not in (((), None), (self.rate_limits, self.in_flight))
-        )
+        is_restricted = other.auth is not None or other.networks is not None
+        if is_restricted and other.access_rules != self.access_rules:
+            return True
+        is_limited = bool(other.rate_limits) or other.in_flight is not None
+        if not is_limited or self.upstream != other.upstream:
+            return False
+        return other.rate_limits != self.rate_limits or other.in_flight != self.in_flight
 
     def __post_init__(self) -> None:
-        if (bool(self.upstream), self.answer is not None, self.docs).count(True) != 1:
+        destinations = (bool(self.upstream), self.answer is not None, self.docs)
+        if destinations.count(True) != 1:
             raise InvalidRouteField("upstream", "a route has either upstream, answer or docs")
         *inner, last = parse_path_segments("path", self.path)
         for segment in (*inner, last):
@@ -163,7 +167,7 @@ class Route(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
         for name in self.headers:
             if not TOKEN.fullmatch(name):
                 raise InvalidRouteField("headers", f"{name!r} is not a valid header name")
-        if len({each.name for each in self.rate_limits}) < len(self.rate_limits):
+        if len({limit.name for limit in self.rate_limits}) < len(self.rate_limits):
             raise InvalidRouteField("rate_limits", "two of them count the same requests in the same window")
         if self.split is not None and self.upstream in self.split.shares:
             raise InvalidRouteField(
@@ -177,24 +181,28 @@ class Route(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
     def upstreams(self) -> list[tuple[str, str]]:
         """Returns (setting, upstream name) pairs, where the setting is `upstream`, `split` or `mirror`."""
-        shares = self.split.shares if self.split is not None else {}
-        mirrored = [("mirror", self.mirror.upstream)] if self.mirror is not None else []
-        named = [("upstream", self.upstream)] if self.upstream else []
-        return [*named, *(("split", name) for name in shares), *mirrored]
+        pairs = [("upstream", self.upstream)] if self.upstream else []
+        if self.split is not None:
+            pairs += [("split", name) for name in self.split.shares]
+        if self.mirror is not None:
+            pairs.append(("mirror", self.mirror.upstream))
+        return pairs
 
     @property
     def match_criteria(self) -> tuple[object, ...]:
-        return self.hosts, self.path, self.methods, self.headers, *filter(None, [self.aws_service])
+        criteria = (self.hosts, self.path, self.methods, self.headers)
+        return (*criteria, self.aws_service) if self.aws_service else criteria
 
 
 def parse_path_segments(field: str, path: str) -> list[str]:
     """Validates a route's path and returns its segments, including a final `*`. Raises InvalidRouteField."""
-    if not path.startswith("/") or not path.isascii() or any(each in path for each in " ?#%\\") or "//" in path:
+    has_forbidden_text = any(text in path for text in (" ", "?", "#", "%", "\\", "//"))
+    if not path.startswith("/") or not path.isascii() or has_forbidden_text:
         raise InvalidRouteField(
             field, f"{path!r} is not a valid path: it must start with one slash and contain no % ? # or spaces"
         )
     segments = path[1:].split("/")
-    if "*" in "/".join(segments[:-1]) or ("*" in segments[-1] and segments[-1] != "*"):
+    if "*" in path.removesuffix("/*"):
         raise InvalidRouteField(field, f"{path!r}: * can only be the last segment")
     if "." in segments or ".." in segments:
         raise InvalidRouteField(field, f"{path!r} has . or .. in it")
@@ -282,8 +290,8 @@ class UpstreamSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
             try:
                 check_address(address)
             except ValueError as error:
-                mend = "; servers are reached by TLS with tls = {}" if address.startswith("https://") else ""
-                raise InvalidRouteField("addresses", f"{error}{mend}") from error
+                hint = "; servers are reached by TLS with tls = {}" if address.startswith("https://") else ""
+                raise InvalidRouteField("addresses", f"{error}{hint}") from error
         for address in self.weights:
             if address not in self.addresses:
                 raise InvalidRouteField("weights", f"{address!r} is not one of the addresses")
@@ -295,7 +303,8 @@ class UpstreamSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
             raise InvalidRouteField("pool", "requests share connections of HTTP/2")
         if self.held_bytes_max and self.protocol == "h2":
             raise InvalidRouteField("held_bytes_max", "HTTP/2 has no chunks, and needs no length")
-        if self.health is not None and bool(self.health.path) is (self.protocol == "h2"):
+        needs_health_path = self.protocol != "h2"
+        if self.health is not None and bool(self.health.path) != needs_health_path:
             raise InvalidRouteField(
                 "health", "a check needs a path with HTTP/1.1, and must not have one with protocol h2"
             )

@@ -58,9 +58,9 @@ class RouteTags:
 
     def yields_to_apis(self, route: Route) -> bool:
         """Returns whether a tagged route gets only the requests that match none of the cluster's APIs."""
-        return self.protects_apis and all(
-            is_gateway_host(host) or host_covers(host, self.advertised_host) for host in route.hosts
-        )
+        if not self.protects_apis:
+            return False
+        return all(is_gateway_host(host) or host_covers(host, self.advertised_host) for host in route.hosts)
 
     def resolve(self, own: Sequence[Route], defaults: Sequence[Route]) -> tuple[RouteFile, list[RejectedTag]]:
         """Returns the routes of the accepted tags, and the rejected tags. `own` are the routes of the routes file."""
@@ -72,7 +72,8 @@ class RouteTags:
             try:
                 route = parse_route_tag(service, tag.removeprefix(TAG))
                 self._check_reachable(route, own, defaults)
-                if (holder := holders.setdefault((route.hosts, route.path), service)) != service:
+                holder = holders.setdefault((route.hosts, route.path), service)
+                if holder != service:
                     raise ValueError(f"the service {holder!r} has the same route")
             except ValueError as error:
                 rejected.append(RejectedTag(service, tag, str(error)))
@@ -83,11 +84,11 @@ class RouteTags:
 
     def _within_limit(self, rejected: list[RejectedTag]) -> list[tuple[str, str]]:
         """Returns up to ROUTES_MAX services and tags. Every service gets one route before any gets a second one."""
-        ranked = sorted(
-            (rank, service, tag)
-            for service, tags in self.by_service.items()
-            for rank, tag in enumerate(sorted(each for each in tags if each.startswith(TAG)))
-        )
+        ranked: list[tuple[int, str, str]] = []
+        for service, tags in self.by_service.items():
+            route_tags = sorted(tag for tag in tags if tag.startswith(TAG))
+            ranked += [(rank, service, tag) for rank, tag in enumerate(route_tags)]
+        ranked.sort()
         reason = f"the gateway accepts at most {ROUTES_MAX} route tags"
         rejected += [RejectedTag(service, tag, reason) for _, service, tag in ranked[ROUTES_MAX:]]
         return sorted((service, tag) for _, service, tag in ranked[:ROUTES_MAX])
@@ -100,7 +101,8 @@ class RouteTags:
         yields = self.yields_to_apis(route)
         for other in defaults:
             if _covers(other, route) and (yields or other.match_criteria == route.match_criteria):
-                raise ValueError(f"the gateway itself uses {''.join(other.hosts[:1])}{other.path}")
+                host = other.hosts[0] if other.hosts else ""
+                raise ValueError(f"the gateway itself uses {host}{other.path}")
 
 
 def _covers(outer: Route, inner: Route) -> bool:

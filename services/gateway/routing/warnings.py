@@ -20,16 +20,19 @@ def route_warnings(file: RouteFile, text: str, name: str) -> list[str]:
     """Returns up to WARNINGS_MAX warnings with line numbers. `text` is the source of `file`, and `name` its file
     name.
     """
-    where = TomlKeyLocator(name, text)
-    found = islice(_find_warnings(file.routes), WARNINGS_MAX)
-    return [where.format_message("[[routes]]", number, key, reason) for number, key, reason in found]
+    locator = TomlKeyLocator(name, text)
+    warnings = islice(_find_warnings(file.routes), WARNINGS_MAX)
+    return [locator.format_message("[[routes]]", number, key, reason) for number, key, reason in warnings]
 
 
 def _find_warnings(routes: tuple[Route, ...]) -> Iterator[tuple[int, str, str]]:
+    """Yields the route's number, the key and the text of each warning."""
     taken: set[tuple[object, ...]] = set()
     for number, route in enumerate(routes):
+        path = _PARAMETER.sub("{}", route.path)  # The names of parameters do not affect matching.
+        headers = sorted(route.headers.items())
         requests = {
-            (host, _PARAMETER.sub("{}", route.path), method, route.aws_service, *sorted(route.headers.items()))
+            (host, path, method, route.aws_service, *headers)
             for host in route.hosts or ("",)
             for method in route.methods or ("",)
         }
@@ -37,13 +40,11 @@ def _find_warnings(routes: tuple[Route, ...]) -> Iterator[tuple[int, str, str]]:
             yield number, "path", f"earlier routes take all requests for {route.path!r}; this one gets none"
         taken |= requests
         for segment in route.path.split("/"):
-            if (meant := _FOREIGN_PARAMETER.fullmatch(segment)) is not None:
-                name = (meant[1] or meant[2]).lower()
-                yield (
-                    number,
-                    "path",
-                    f"{segment!r} matches only that literal text; to match any segment, write {{{name}}}",
-                )
+            match = _FOREIGN_PARAMETER.fullmatch(segment)
+            if match is not None:
+                name = (match[1] or match[2]).lower()  # `:name` or `<type:name>`.
+                reason = f"{segment!r} matches only that literal text; to match any segment, write {{{name}}}"
+                yield number, "path", reason
         for key in ("answer", "request_headers", "reply_headers"):
             for value in _nested_strings(msgspec.to_builtins(getattr(route, key))):
                 unknown = [name for name in _VARIABLE.findall(value) if name.strip("${}") not in VARIABLES]

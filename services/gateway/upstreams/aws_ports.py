@@ -87,11 +87,15 @@ class AwsPortHandler:
         upstream = self._upstream
         client = exchange.client
         address = exchange.original_client.address
-        if not upstream.has_servers and upstream.is_resolved and not self._context.may_exist(upstream.spec.service):
+        has_no_instances = not upstream.has_servers and upstream.is_resolved
+        if has_no_instances and not self._context.may_exist(upstream.spec.service):
             exchange.respond(aws_error_response(exchange, self._api, service_not_enabled(self._api)))
             return
-        hop = _HOPS.get(find_exchange_api(exchange), Hop.LAST) if self._is_aws_route else Hop.LAST
-        peer = join_address(address or "unknown", client.port if address == client.host else 0)
+        hop = Hop.LAST
+        if self._is_aws_route:
+            hop = _HOPS.get(find_exchange_api(exchange), Hop.LAST)
+        port = client.port if address == client.host else 0  # The port of a client behind a proxy is unknown.
+        peer = join_address(address or "unknown", port)
         forwarded = self._context.forwarded.encode(hop, peer, exchange.upstream_target.decode("latin-1"))
         exchange.set_header(_FORWARDED_HEADER, forwarded.encode())
         exchange.reply = _AwsResponseSink(exchange, self._api, self._added_lines, may_lack_bucket=hop is Hop.IF_BUCKET)

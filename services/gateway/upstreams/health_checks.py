@@ -75,7 +75,9 @@ class HealthChecker:
     random: Randomness
     tls: ssl.SSLContext | None
     told: Callable[[str, bool], None]
+    """The callback for each result. It receives the server's address, and whether its health has changed."""
     name: str = ""
+    """The TLS name of all servers, or an empty string to use each server's own name."""
     _tasks: dict[str, asyncio.Task[None]] = field(default_factory=dict, init=False)
 
     def set_servers(self, servers: Sequence[HealthCheckTarget]) -> None:
@@ -104,13 +106,14 @@ class HealthChecker:
         options = self.options
         name = self.name or server.name
         request = options.build_request("http" if self.tls is None else "https", server.address, name)
-        ask = partial(fetch, self.net, request, within_s=options.timeout_ms / 1000, limits=_LIMITS, tls=self.tls)
+        send = partial(fetch, self.net, request, within_s=options.timeout_ms / 1000, limits=_LIMITS, tls=self.tls)
 
         async def probe() -> bool:
             try:
-                return 200 <= (await ask(server_hostname=name)).status < 400
+                response = await send(server_hostname=name)
             except FetchFailed:
                 return False
+            return 200 <= response.status < 400
 
         await self._run_periodically(server, probe)
 
@@ -130,10 +133,12 @@ class HealthChecker:
         ) as channel:
             await self._run_periodically(server, probe)
 
-    async def _run_periodically(self, server: HealthCheckTarget, is_good: Callable[[], Awaitable[bool]]) -> None:
+    async def _run_periodically(self, server: HealthCheckTarget, probe: Callable[[], Awaitable[bool]]) -> None:
         interval_s = self.options.interval_ms / 1000
         # Jitter, so that gateways that start together do not check at the same time.
         await asyncio.sleep(self.random.random() * interval_s)
         while True:
-            self.told(server.address, server.health.record_check(is_good=await is_good()))
+            is_good = await probe()
+            has_changed = server.health.record_check(is_good=is_good)
+            self.told(server.address, has_changed)
             await asyncio.sleep(interval_s)

@@ -38,6 +38,7 @@ class MirrorHandler(ObservingHandler):
         self._mirrored = mirrored
         self._random = random
         self._draws: list[float] = []
+        """Random numbers between 0 and 1, which are drawn in batches."""
         self._sending: dict[Exchange, _MirroredRequest] = {}
         """The mirrored copy of each request whose body is still arriving, by the original exchange."""
         self.running: set[_MirroredRequest] = set()
@@ -45,7 +46,8 @@ class MirrorHandler(ObservingHandler):
     def handle(self, exchange: Exchange) -> None:
         if not self._draws:
             self._draws = random_floats(self._random)
-        if self._draws.pop() < self._share and len(self.running) < RUNNING_MAX and not exchange.is_upgrade:
+        is_sampled = self._draws.pop() < self._share
+        if is_sampled and len(self.running) < RUNNING_MAX and not exchange.is_upgrade:
             copy = _MirroredRequest(exchange, self.running)
             if not exchange.has_ended:
                 self._sending[exchange] = copy
@@ -68,13 +70,13 @@ class _MirroredRequest(Downstream):
         self.host = client.host
         self.is_trusted = client.is_trusted
         self.is_congested = False
-        self._is_held = False
+        self._is_body_paused = False
         self._running = running
         running.add(self)
         self.exchange = ExchangeCopy(original, self)
         self.exchange.spans = None  # The client does not wait for the mirror.
         self.exchange.is_best_effort = True
-        self._taken = sum(map(len, self.exchange.chunks))
+        self._received_bytes = sum(map(len, self.exchange.chunks))
         self._timer = asyncio.get_running_loop().call_later(original.timeout_s, self._stop)
 
     # Body streaming.
@@ -85,9 +87,9 @@ class _MirroredRequest(Downstream):
         if self not in self._running:
             return
         exchange.chunks.append(piece)
-        self._taken += len(piece)
-        exchange.has_ended = self._taken == exchange.head.length
-        if exchange.responder is not None and not self._is_held:
+        self._received_bytes += len(piece)
+        exchange.has_ended = self._received_bytes == exchange.head.length
+        if exchange.responder is not None and not self._is_body_paused:
             exchange.responder.on_request_body(exchange)
         elif sum(map(len, exchange.chunks)) > PENDING_BYTES_MAX:
             self._stop()
@@ -113,7 +115,7 @@ class _MirroredRequest(Downstream):
     # Called by the responder.
 
     def set_body_paused(self, is_held: bool) -> None:
-        self._is_held = is_held
+        self._is_body_paused = is_held
         if not is_held and self.exchange.chunks and self.exchange.responder is not None:
             self.exchange.responder.on_request_body(self.exchange)
 

@@ -47,7 +47,7 @@ class LocalProxy:
         The proxy reads its clock only in that check. A later check would charge the jump to a request in flight.
         """
         self.proxy.clock.now_s += seconds
-        self.proxy._sweeping.cancel()
+        self.proxy._sweep_timer.cancel()
         self.proxy._check_timeouts()
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
