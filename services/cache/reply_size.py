@@ -25,15 +25,21 @@ def estimate_bytes(reply: Any) -> int:
     if isinstance(reply, (bytes, str, bytearray)):
         return ELEMENT_BYTES + len(reply)
     if isinstance(reply, (list, tuple)):
-        return ELEMENT_BYTES * len(reply) + sum([len(e) if type(e) is bytes else estimate_bytes(e) for e in reply])
+        # Strings are measured inline, to avoid a call per element.
+        sizes = [len(element) if type(element) is bytes else estimate_bytes(element) for element in reply]
+        return ELEMENT_BYTES * len(reply) + sum(sizes)
     if isinstance(reply, CommandError):
         return ELEMENT_BYTES + len(str(reply))
-    return estimate_bytes([*reply, *reply.values()]) if isinstance(reply, Mapping) else ELEMENT_BYTES
+    if isinstance(reply, Mapping):
+        return estimate_bytes([*reply, *reply.values()])
+    return ELEMENT_BYTES
 
 
 def reply_bytes_max(session: Session) -> int:
     """Returns a session's limit. Replicated writes (session 0) have none, because the primary has accepted them."""
-    return max(session.node.settings.get_int("proto-max-bulk-len"), LIMIT_BYTES_MIN) if session.id else _UNLIMITED
+    if not session.id:
+        return _UNLIMITED
+    return max(session.node.settings.get_int("proto-max-bulk-len"), LIMIT_BYTES_MIN)
 
 
 def collect_reply(session: Session, elements: Iterable[ElementT]) -> list[ElementT]:
@@ -42,7 +48,7 @@ def collect_reply(session: Session, elements: Iterable[ElementT]) -> list[Elemen
     The last element is not measured, so a single value of any size can be read. A write must call this function before
     it changes anything, because a command that fails is not replicated.
     """
-    found: list[ElementT] = []
+    collected: list[ElementT] = []
     bytes_left = reply_bytes_max(session)
     previous: object = b""
     for element in elements:
@@ -52,6 +58,6 @@ def collect_reply(session: Session, elements: Iterable[ElementT]) -> list[Elemen
             bytes_left -= ELEMENT_BYTES if previous is None else estimate_bytes(previous)
         if bytes_left < 0:
             raise CommandError(REPLY_TOO_LARGE)
-        found.append(element)
+        collected.append(element)
         previous = element
-    return found
+    return collected

@@ -21,7 +21,12 @@ from services.cache.session import Session
 from services.cache.slow_path import unknown_command_message
 from services.cache.topology import NodeEndpoint, Topology
 
-_COMMON = frozenset(b"auth client command hello ping psubscribe punsubscribe quit reset subscribe unsubscribe".split())
+_COMMON_COMMANDS = frozenset(
+    b"auth client command hello ping psubscribe punsubscribe quit reset subscribe unsubscribe".split()
+)
+"""The commands that a sentinel runs in the same way as a cache node."""
+_NO_MEMBER = 0
+"""An ID that no member has. With it, `Topology.endpoints_except` returns all endpoints."""
 _SECTIONS = (b"server", b"clients", b"stats", b"cpu")
 CHECK_INTERVAL_S = 0.25
 """The interval in seconds at which a sentinel with subscribers checks whether to publish `+sdown` or `-sdown`."""
@@ -43,8 +48,10 @@ class Sentinel(Node):
         self._master = self._master_endpoint()
         """The master that was last announced to subscribers."""
         self._is_down = False
+        """Whether subscribers were last notified that the master is down."""
         self._is_running = False
         self._timer: asyncio.TimerHandle | None = None
+        """The timer of the next check, or None while no checks are running."""
 
     def start(self) -> None:
         self._is_running = True
@@ -68,26 +75,31 @@ class Sentinel(Node):
 
     def publish_changes(self) -> None:
         """Publishes the events for a new master, or for a master that has gone down or come back."""
-        before = self._master
-        now = self._master_endpoint()
+        previous = self._master
+        current = self._master_endpoint()
         publish = self.channels.publish
-        if now is None:
+        if current is None:
             return
         was_down = self._is_down
         self._is_down = not self._topology.has_primary()
-        self._master = now
-        if before is None:
+        self._master = current
+        if previous is None:
             return
-        master = b"%b %b %d" % (self._name, now.host, now.port)
-        if (before.host, before.port) != (now.host, now.port):
-            publish(b"+switch-master", b"%b %b %d %b %d" % (self._name, before.host, before.port, now.host, now.port))
+        master = b"%b %b %d" % (self._name, current.host, current.port)
+        if (previous.host, previous.port) != (current.host, current.port):
+            publish(
+                b"+switch-master",
+                b"%b %b %d %b %d" % (self._name, previous.host, previous.port, current.host, current.port),
+            )
             # node-redis does not subscribe to +switch-master, and follows a failover through these events.
-            for each in self._replicas():
-                publish(b"+slave", b"slave %b:%d %b %d @ %b" % (each.host, each.port, each.host, each.port, master))
+            for replica in self._replicas():
+                name = b"%b:%d" % (replica.host, replica.port)
+                publish(b"+slave", b"slave %b %b %d @ %b" % (name, replica.host, replica.port, master))
             self._is_down = False
         elif self._is_down != was_down:
+            sign = b"+" if self._is_down else b"-"
             for event in (b"sdown", b"odown"):
-                publish((b"+" if self._is_down else b"-") + event, b"master " + master)
+                publish(sign + event, b"master " + master)
 
     def _master_endpoint(self) -> NodeEndpoint | None:
         return self._topology.endpoint(self._topology.primary_id, "redis")
@@ -95,12 +107,15 @@ class Sentinel(Node):
     def admits(self, session: Session, argv: Argv) -> bool:
         name = argv[0].lower()
         user = session.user
-        if name in _COMMON:
+        if name in _COMMON_COMMANDS:
             return super().admits(session, argv)
-        if user is None or (user.is_shared and not self.guard.is_permitted(session, [b"INFO"])):
+        if user is None:
+            return False
+        if user.is_shared and not self.guard.is_permitted(session, [b"INFO"]):
             return False
         if name == b"sentinel" and len(argv) > 1:
-            return _ARITY.get(argv[1].lower().decode("latin-1")) == len(argv)
+            subcommand = argv[1].lower().decode("latin-1")
+            return _ARITY.get(subcommand) == len(argv)
         return name in (b"info", b"role")
 
     def run_locally(self, session: Session, argv: Argv) -> "Reply | BlockOnKeys":
@@ -109,7 +124,7 @@ class Sentinel(Node):
         if name in (b"subscribe", b"psubscribe") and self._is_running and self._timer is None:
             # The check precedes the subscription, so the first subscriber receives no events from the past.
             self._schedule_check()
-        if name in _COMMON:
+        if name in _COMMON_COMMANDS:
             return super().run_locally(session, argv)
         if session.user is None:
             self.requests.deny(session, argv, "a Sentinel command without a login")
@@ -118,7 +133,8 @@ class Sentinel(Node):
             self.requests.deny(session, argv, "a Sentinel command without a grant in the cache")
             raise CommandError("NOPERM this user has no permissions in the cache")
         if name == b"info":
-            return self._info(session, {word.lower() for word in argv[1:]} or {b"default"})
+            sections = {word.lower() for word in argv[1:]}
+            return self._info(session, sections or {b"default"})
         reply = self._run_own_command(name, argv)
         self.requests.report_outcome(argv)
         return reply
@@ -137,13 +153,16 @@ class Sentinel(Node):
     def _info(self, session: Session, wanted: set[bytes]) -> Reply:
         if wanted & {b"default", b"all", b"everything"}:
             wanted = {*_SECTIONS, b"sentinel"}
-        known = wanted.intersection(_SECTIONS)
-        if not known:
+        common_sections = wanted.intersection(_SECTIONS)
+        texts = []
+        if common_sections:
+            common_text = super().run_locally(session, [b"INFO", *common_sections])
+            texts.append(rewrite_server_mode(common_text, b"sentinel"))
+        else:
             self.requests.report_outcome([b"INFO"])
-        texts = [rewrite_server_mode(super().run_locally(session, [b"INFO", *known]), b"sentinel")] if known else []
         if b"sentinel" in wanted:
             master = self._master_endpoint()
-            sentinels = self._topology.endpoints_except(0, "sentinel")
+            sentinels = self._topology.endpoints_except(_NO_MEMBER, "sentinel")
             state = b"ok" if self._topology.has_primary() else b"odown"
             address = b"%b:%d" % (master.host, master.port) if master is not None else b":0"
             texts.append(
@@ -173,8 +192,10 @@ class Sentinel(Node):
                 return NULL_ARRAY_REPLY if endpoint is None else [endpoint.host, b"%d" % endpoint.port]
             case "is-master-down-by-addr":
                 endpoint = self._master_endpoint()
-                is_asked = endpoint is not None and (endpoint.host, b"%d" % endpoint.port) == (argv[2], argv[3])
-                return [int(is_asked and not topology.has_primary()), b"*", 0]
+                address = argv[2], argv[3]
+                is_master_address = endpoint is not None and (endpoint.host, b"%d" % endpoint.port) == address
+                is_down = is_master_address and not topology.has_primary()
+                return [int(is_down), b"*", 0]  # `*` and 0 mean that this sentinel has voted for no leader.
         master = self._describe_master()
         if argv[2] != self._name or master is None:
             raise CommandError("ERR No such master with that name")
@@ -183,19 +204,20 @@ class Sentinel(Node):
                 return master
             case "replicas" | "slaves":
                 link = b"ok" if topology.is_primary_reachable else b"err"
-                more = {
+                replica_fields = {
                     b"master-link-status": link,
                     b"master-host": master[b"ip"],
                     b"master-port": master[b"port"],
                     b"slave-priority": b"100",
                 }
-                return [_describe_node(endpoint, b"slave") | more for endpoint in self._replicas()]
+                return [_describe_node(endpoint, b"slave") | replica_fields for endpoint in self._replicas()]
             case "sentinels":
                 return [
                     _describe_node(endpoint, b"sentinel")
                     for endpoint in topology.endpoints_except(topology.own_id, "sentinel")
                 ]
-        usable = sum(endpoint.is_alive for endpoint in topology.endpoints_except(0, "sentinel"))
+        # The remaining subcommand is CKQUORUM.
+        usable = sum(1 for endpoint in topology.endpoints_except(_NO_MEMBER, "sentinel") if endpoint.is_alive)
         if not topology.has_primary():
             raise CommandError(
                 f"NOQUORUM {usable} usable Sentinels. Not enough available Sentinels to reach the majority"
@@ -210,8 +232,9 @@ class Sentinel(Node):
         topology = self._topology
         if endpoint is None:
             return None
-        sentinels = topology.endpoints_except(0, "sentinel")
-        return _describe_node(endpoint, b"master" if topology.has_primary() else b"s_down,o_down,master") | {
+        sentinels = topology.endpoints_except(_NO_MEMBER, "sentinel")
+        flags = b"master" if topology.has_primary() else b"s_down,o_down,master"
+        return _describe_node(endpoint, flags) | {
             b"name": self._name,
             b"config-epoch": b"%d" % topology.epoch,
             b"num-slaves": b"%d" % len(self._replicas()),
@@ -220,18 +243,18 @@ class Sentinel(Node):
         }
 
 
-def _describe_node(place: NodeEndpoint, role: bytes) -> dict[bytes, Reply]:
+def _describe_node(endpoint: NodeEndpoint, role: bytes) -> dict[bytes, Reply]:
     """Returns the fields that SENTINEL reports for every kind of node. A node's name is its address."""
     flags = role
-    if not place.is_alive and not role.startswith(b"s_down"):
+    if not endpoint.is_alive and not role.startswith(b"s_down"):
         flags = b"s_down," + flags
-    if not place.is_connected:
+    if not endpoint.is_connected:
         flags += b",disconnected"
     return {
-        b"name": b"%b:%d" % (place.host, place.port),
-        b"ip": place.host,
-        b"port": b"%d" % place.port,
-        b"runid": place.id,
+        b"name": b"%b:%d" % (endpoint.host, endpoint.port),
+        b"ip": endpoint.host,
+        b"port": b"%d" % endpoint.port,
+        b"runid": endpoint.id,
         b"flags": flags,
     }
 

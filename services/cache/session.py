@@ -130,12 +130,10 @@ class Session:
     def refresh_fast_path(self) -> None:
         """Recomputes whether the client's commands can bypass `SlowPath`. Call it after each relevant change."""
         user = self.user
-        has_no_mode = (
-            self.queued is None
-            and self.tracking is None
-            and not (self.is_subscriber or self.replies_to_skip or self.is_no_touch)
-        )
+        is_mode_set = self.is_subscriber or self.replies_to_skip or self.is_no_touch
+        has_no_mode = self.queued is None and self.tracking is None and not is_mode_set
         self.is_plain = has_no_mode and user is not None and user.is_unrestricted
+        """Whether the client's commands can bypass `SlowPath`."""
         self.restricted_user = user if has_no_mode and not self.is_plain else None
         """The user, if only its permissions keep the client from bypassing `SlowPath`."""
 
@@ -150,8 +148,8 @@ class Session:
     @property
     def memory_bytes(self) -> int:
         """The size of the client's input, queued commands and output."""
-        figures = self.buffer_stats()
-        return figures.half_bytes + self.queued_bytes + figures.unsent_bytes
+        buffers = self.buffer_stats()
+        return buffers.half_bytes + self.queued_bytes + buffers.unsent_bytes
 
     @property
     def is_in_cluster_mode(self) -> bool:
@@ -165,11 +163,9 @@ class Session:
     def lists_all_keys(self) -> bool:
         """Whether SCAN, KEYS and DBSIZE report all keys. On masters other than the primary they report none."""
         view = self.cluster
-        return (
-            view is None
-            or not view.topology.has_served_delegated_shards
-            or (view.is_reader and not self.node.is_primary)
-        )
+        if view is None or not view.topology.has_served_delegated_shards:
+            return True
+        return view.is_reader and not self.node.is_primary
 
     def reject_in_cluster_mode(self, what: str) -> None:
         """Raises CommandError for a client in cluster mode, which has database 0 only."""

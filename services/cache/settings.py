@@ -42,18 +42,25 @@ class Setting:
     def parse(self, text: bytes) -> int | bytes:
         """Parses a value. Raises CommandError with the reason."""
         if isinstance(self.default, bytes):
-            if self.choices and text.lower() not in self.choices:
-                if self.choices == _YES_OR_NO:
-                    raise CommandError("argument must be 'yes' or 'no'")
-                raise CommandError(f"argument(s) must be one of the following: {b', '.join(self.choices).decode()}")
-            if self.usual is not None:
-                return self.usual(text)
-            return text.lower() if self.choices else text
+            return self._parse_text(text)
+        return self._parse_number(text)
+
+    def _parse_text(self, text: bytes) -> bytes:
+        if self.choices and text.lower() not in self.choices:
+            if self.choices == _YES_OR_NO:
+                raise CommandError("argument must be 'yes' or 'no'")
+            raise CommandError(f"argument(s) must be one of the following: {b', '.join(self.choices).decode()}")
+        if self.usual is not None:
+            return self.usual(text)
+        return text.lower() if self.choices else text
+
+    def _parse_number(self, text: bytes) -> int:
         if self.is_memory:
             parts = _MEMORY.fullmatch(text)
             if parts is None:
                 raise CommandError("argument must be a memory value")
-            number = int(parts[1]) * _UNITS[(parts[2] or b"").lower()]
+            digits, unit = parts.groups(default=b"")
+            number = int(digits) * _UNITS[unit.lower()]
         else:
             number = parse_integer(text, "argument couldn't be parsed into an integer")
         if not self.low <= number <= self.high:
@@ -66,8 +73,11 @@ def _normalize_event_flags(text: bytes) -> bytes:
     given = set(text.decode("latin-1").replace("A", EVENT_KINDS))
     if not given <= {*EVENT_KINDS, *"nKEm"}:
         raise CommandError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
-    kinds = "A" if given.issuperset(EVENT_KINDS) else "".join(kind for kind in EVENT_KINDS + "n" if kind in given)
-    return (kinds + "".join(flag for flag in "KEm" if flag in given)).encode()
+    kinds = "".join(kind for kind in EVENT_KINDS + "n" if kind in given)
+    if given.issuperset(EVENT_KINDS):
+        kinds = "A"
+    other_flags = "".join(flag for flag in "KEm" if flag in given)
+    return (kinds + other_flags).encode()
 
 
 def _normalize_bytes_or_percent(text: bytes) -> bytes:
@@ -94,7 +104,8 @@ def parse_output_limits(text: bytes) -> Mapping[bytes, OutputLimit]:
     limits = {}
     if len(argv) % 4:
         raise CommandError("Wrong number of arguments in buffer limit configuration.")
-    for name, hard, soft, seconds in zip(*[iter(argv)] * 4, strict=True):
+    for start in range(0, len(argv), 4):
+        name, hard, soft, seconds = argv[start : start + 4]
         if name not in {b"normal", b"slave", b"replica", b"pubsub"}:
             raise CommandError("Invalid client class specified in buffer limit configuration.")
         try:
@@ -117,7 +128,8 @@ _MEMORY_SIZE = Setting(0, is_memory=True)
 _IMMUTABLE = "can't set immutable config"
 _LISTENING = "Unable to listen on this port: a node keeps those with which it was started"
 _YES_OR_NO = (b"yes", b"no")
-_NO, _YES = (Setting(text, choices=_YES_OR_NO, is_inert=True) for text in (b"no", b"yes"))
+_INERT_NO = Setting(b"no", choices=_YES_OR_NO, is_inert=True)
+_INERT_YES = Setting(b"yes", choices=_YES_OR_NO, is_inert=True)
 _POLICIES = tuple(
     b"volatile-lru volatile-lfu volatile-random volatile-ttl allkeys-lru allkeys-lfu allkeys-random noeviction".split()
 )
@@ -126,9 +138,9 @@ SETTINGS: Mapping[str, Setting] = {
     "acl-pubsub-default": Setting(b"resetchannels", choices=(b"resetchannels",)),
     "aclfile": Setting(b"", refusal=_IMMUTABLE),
     "acllog-max-len": Setting(128),
-    "activedefrag": _NO,
+    "activedefrag": _INERT_NO,
     "active-expire-effort": Setting(1, 1, 10, is_inert=True),
-    "aof-use-rdb-preamble": _YES,
+    "aof-use-rdb-preamble": _INERT_YES,
     "appendfsync": Setting(b"everysec", choices=(b"always", b"everysec", b"no"), is_inert=True),
     "appendonly": Setting(b"no", choices=(b"no",)),
     "bind": Setting(b"", refusal=_LISTENING),
@@ -139,22 +151,22 @@ SETTINGS: Mapping[str, Setting] = {
         is_cumulative=True,
     ),
     "client-query-buffer-limit": Setting(1 << 30, 1 << 20, is_memory=True),
-    "cluster-require-full-coverage": _YES,
+    "cluster-require-full-coverage": _INERT_YES,
     "cluster-enabled": Setting(b"no", choices=_YES_OR_NO, refusal=_IMMUTABLE),
     "daemonize": Setting(b"no", refusal=_IMMUTABLE),
     "databases": Setting(16, refusal=_IMMUTABLE),
-    "dynamic-hz": _YES,
+    "dynamic-hz": _INERT_YES,
     "hash-max-listpack-entries": Setting(512),
     "hash-max-listpack-value": Setting(64),
     "hll-sparse-max-bytes": Setting(3000, is_memory=True),
     "hz": Setting(10, is_inert=True),
     "latency-monitor-threshold": Setting(0),
     "latency-tracking": Setting(b"yes", choices=_YES_OR_NO),
-    "lazyfree-lazy-eviction": _NO,
-    "lazyfree-lazy-expire": _NO,
-    "lazyfree-lazy-server-del": _NO,
-    "lazyfree-lazy-user-del": _NO,
-    "lazyfree-lazy-user-flush": _NO,
+    "lazyfree-lazy-eviction": _INERT_NO,
+    "lazyfree-lazy-expire": _INERT_NO,
+    "lazyfree-lazy-server-del": _INERT_NO,
+    "lazyfree-lazy-user-del": _INERT_NO,
+    "lazyfree-lazy-user-flush": _INERT_NO,
     "lfu-decay-time": Setting(1, is_inert=True),
     "lfu-log-factor": Setting(10, is_inert=True),
     "list-compress-depth": Setting(0, is_inert=True),
@@ -170,8 +182,8 @@ SETTINGS: Mapping[str, Setting] = {
     "port": Setting(6379, refusal=_LISTENING),
     "proto-max-bulk-len": Setting(512 << 20, 1 << 20, is_memory=True),
     "repl-backlog-size": Setting(1 << 20, 1, is_memory=True, is_inert=True),
-    "replica-read-only": _YES,
-    "replica-serve-stale-data": _YES,
+    "replica-read-only": _INERT_YES,
+    "replica-serve-stale-data": _INERT_YES,
     "replicaof": Setting(b"", refusal=_IMMUTABLE),
     "requirepass": Setting(b""),
     "sanitize-dump-payload": Setting(b"no", choices=(b"no", b"yes", b"clients"), is_inert=True),
@@ -181,7 +193,7 @@ SETTINGS: Mapping[str, Setting] = {
     "set-max-listpack-value": Setting(64),
     "slowlog-log-slower-than": Setting(10000, -1),
     "slowlog-max-len": Setting(128),
-    "stop-writes-on-bgsave-error": _YES,
+    "stop-writes-on-bgsave-error": _INERT_YES,
     "stream-node-max-bytes": Setting(4096, is_memory=True, is_inert=True),
     "stream-node-max-entries": Setting(100),
     "tcp-keepalive": Setting(300),
@@ -241,7 +253,8 @@ class Settings:
         """Sets all given parameters or none. Returns their names and values to replicate. Raises CommandError."""
         values = {}
         for name, text in given.items():
-            setting = SETTINGS.get(ALIASES.get(name, name))
+            canonical_name = ALIASES.get(name, name)
+            setting = SETTINGS.get(canonical_name)
             if setting is None:
                 raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
             try:
@@ -249,14 +262,14 @@ class Settings:
                     if text != self.get_text(name):
                         raise CommandError(setting.refusal)
                     continue
-                values[ALIASES.get(name, name)] = setting.parse(
-                    self.get_text(name) + b" " + text if setting.is_cumulative else text
-                )
+                full_text = self.get_text(name) + b" " + text if setting.is_cumulative else text
+                values[canonical_name] = setting.parse(full_text)
             except CommandError as reason:
                 raise CommandError(
                     f"ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"
                 ) from None
-        before, self._values = self._values, self._values | values
+        before = self._values
+        self._values = before | values
         try:
             for name in values:
                 if name in self.listeners:

@@ -46,7 +46,9 @@ class SlowPath:
         self.monitors: dict[Session, None] = {}
         self._admit: Admission | None = None
         self._pause: asyncio.TimerHandle | None = None
+        """The timer that ends CLIENT PAUSE, or None if clients are not paused."""
         self._pauses_all = False
+        """Whether the pause applies to all commands instead of only writes."""
         self.are_pops_suspended = False
 
     # ---- Client commands
@@ -68,16 +70,21 @@ class SlowPath:
             reply = MultiReply()
         finally:
             tracker.current_client = None
-        wants_reply = not session.replies_to_skip and (replies_to_skip <= 0 or session.command == "client|reply")
+        # `replies_to_skip` is the value from before the command, which CLIENT REPLY may have changed.
+        is_skipped = replies_to_skip > 0 and session.command != "client|reply"
+        wants_reply = not session.replies_to_skip and not is_skipped
         if wants_reply or type(reply) is MultiReply:  # SUBSCRIBE replies are push messages, so they are always sent.
             return reply
-        return replace(reply, is_silent=True) if type(reply) is BlockOnKeys else MultiReply()
+        if type(reply) is BlockOnKeys:
+            return replace(reply, is_silent=True)
+        return MultiReply()  # An empty `MultiReply` sends nothing.
 
     def _run(self, session: Session, argv: Argv) -> "Reply | BlockOnKeys":
         node = self._node
         try:
             command = self.validate(session, argv, "toplevel" if session.queued is None else "multi")
-            if session.is_subscriber and session.protocol == 2 and command.name not in _SUBSCRIBER_COMMANDS:
+            is_resp2_subscriber = session.is_subscriber and session.protocol == 2
+            if is_resp2_subscriber and command.name not in _SUBSCRIBER_COMMANDS:
                 raise CommandError(
                     f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET "
                     "are allowed in this context"
@@ -151,7 +158,8 @@ class SlowPath:
         keyspace = session.keyspace
         used_ms = {slot: database.used_ms[slot] for slot in map(slot_of, command.keys_of(argv))}
         on_access = keyspace.on_access
-        if is_read := "readonly" in command.flags and command.group != "scripting":
+        is_read = "readonly" in command.flags and command.group != "scripting"
+        if is_read:
             keyspace.on_access = None
         try:
             return self._node.execute(session, command, argv)
@@ -188,9 +196,10 @@ class SlowPath:
                     self._node.requests.deny(session, argv, f"{command.name} without a login")
                     raise CommandError("NOAUTH Authentication required.")
             elif (missing := user.missing_permission(command, argv)) is not None:
-                kind, _, what = missing
-                self.log_acl_denial(session, _REASONS[kind], context, what, user.name)
-                self._node.requests.deny(session, argv, _describe_denial(command, argv, _REASONS[kind], what))
+                kind, _, denied_name = missing
+                reason = _REASONS[kind]
+                self.log_acl_denial(session, reason, context, denied_name, user.name)
+                self._node.requests.deny(session, argv, _describe_denial(command, argv, reason, denied_name))
                 raise CommandError(f"NOPERM {user.denial_message(command, kind)}")
         except CommandError:
             self._node.keyspace.statistics.usages[command.name].rejected += 1
@@ -223,7 +232,9 @@ class SlowPath:
             return False
         if session.is_subscriber and session.protocol == 2:
             return command.name in _SUBSCRIBER_COMMANDS
-        return command.name not in ("exec", "discard") if session.queued is None else "no_multi" not in command.flags
+        if session.queued is None:
+            return command.name not in ("exec", "discard")
+        return "no_multi" not in command.flags
 
     def log_acl_denial(self, session: Session, reason: str, context: str, what: bytes, user: bytes) -> None:
         node = self._node
@@ -236,10 +247,11 @@ class SlowPath:
 
     def _feed_monitors(self, session: Session, command: Command, argv: Argv) -> None:
         line = b" ".join(b'"%b"' % _escape_argument(arg) for arg in redact_secrets(command, argv))
-        source = session.address if self._node.sessions.get(session.id) is session else "lua"
+        is_client = self._node.sessions.get(session.id) is session  # A script has its own session.
+        source = session.address if is_client else "lua"
         prefix = f"{self._node.clock.wall_s():.6f} [{session.database.number} {source}] ".encode()
         message = PushMessage(())
-        message.written[2] = message.written[3] = b"+%b%b\r\n" % (prefix, line)
+        message.written[2] = message.written[3] = b"+%b%b\r\n" % (prefix, line)  # The same in RESP2 and RESP3.
         for monitor in tuple(self.monitors):
             monitor.push(message)
 
@@ -291,28 +303,38 @@ class SlowPath:
 def _describe_denial(command: Command, argv: Argv, reason: str, name: bytes) -> str:
     """Returns the audit detail for a denied command, key or channel."""
     may_be_password = command.name == "migrate" and reason == "key" and name not in resources_of(command, argv)
-    return f"{command.name}: {reason} {REDACTED if may_be_password else repr(clip_name(name, AUDITED_NAME_BYTES_MAX))}"
+    shown_name = REDACTED if may_be_password else repr(clip_name(name, AUDITED_NAME_BYTES_MAX))
+    return f"{command.name}: {reason} {shown_name}"
 
 
 def redact_secrets(command: Command, argv: Argv) -> Argv:
     """Returns a command's arguments with secrets redacted."""
+    secret_positions = set[int]()
     if command.name == "config|set":
-        secret = {position + 1 for position in range(2, len(argv), 2) if argv[position].lower() == b"requirepass"}
+        for position in range(2, len(argv), 2):
+            if argv[position].lower() == b"requirepass":
+                secret_positions.add(position + 1)
     elif command.name == "migrate":
-        secret = {
-            at + more for at, arg in enumerate(argv) for more in range(1, 1 + AUTH_OPTION_ARITY.get(arg.upper(), 0))
-        }
-    else:
-        secret = {*range(_SECRET_ARGUMENT_POSITIONS.get(command.name, len(argv)), len(argv))}
-    return [b"(redacted)" if position in secret else arg for position, arg in enumerate(argv)] if secret else argv
+        for position, arg in enumerate(argv):
+            arity = AUTH_OPTION_ARITY.get(arg.upper(), 0)
+            secret_positions.update(range(position + 1, position + 1 + arity))
+    elif command.name in _SECRET_ARGUMENT_POSITIONS:
+        secret_positions.update(range(_SECRET_ARGUMENT_POSITIONS[command.name], len(argv)))
+    if not secret_positions:
+        return argv
+    return [b"(redacted)" if position in secret_positions else arg for position, arg in enumerate(argv)]
 
 
 def _escape_argument(arg: bytes) -> bytes:
     """Escapes an argument for display in double quotes."""
     text = arg.decode("latin-1").replace("\\", "\\\\").replace('"', '\\"')
-    return "".join(
-        _ESCAPED.get(letter) or (letter if " " <= letter <= "~" else f"\\x{ord(letter):02x}") for letter in text
-    ).encode()
+    escaped = []
+    for letter in text:
+        if " " <= letter <= "~":
+            escaped.append(letter)
+        else:
+            escaped.append(_ESCAPED.get(letter) or f"\\x{ord(letter):02x}")
+    return "".join(escaped).encode()
 
 
 def unknown_command_message(argv: Argv) -> str:
@@ -324,7 +346,8 @@ def unknown_command_message(argv: Argv) -> str:
             break
         shown.append(f"'{_decode_argument(arg[: SHOWN_ARGUMENTS_BYTES_MAX - length])}' ")
         length += len(shown[-1])
-    return f"ERR unknown command '{_decode_argument(argv[0][:128])}', with args beginning with: {''.join(shown)}"
+    name = _decode_argument(argv[0][:SHOWN_ARGUMENTS_BYTES_MAX])
+    return f"ERR unknown command '{name}', with args beginning with: {''.join(shown)}"
 
 
 def _decode_argument(arg: bytes) -> str:

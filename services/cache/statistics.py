@@ -56,9 +56,11 @@ class CommandStats:
 
     def percentile(self, percentage: float) -> int:
         """Returns an upper bound of a percentile of the duration, in microseconds."""
-        return next(
-            (limit for limit, count in self.cumulative_histogram() if count >= percentage / 100 * self.timed), 0
-        )
+        rank = percentage / 100 * self.timed
+        for upper_bound_us, count in self.cumulative_histogram():
+            if count >= rank:
+                return upper_bound_us
+        return 0
 
 
 @dataclass(slots=True)
@@ -95,8 +97,11 @@ class Statistics:
 
     def sample(self, now_s: float) -> None:
         """Samples the command and byte counters for rate computation, at most once per SAMPLE_INTERVAL_S_MIN."""
-        if not self.samples or now_s - self.samples[-1][0] >= SAMPLE_INTERVAL_S_MIN:
-            self.samples.append((now_s, self.commands, self.received_bytes, self.sent_bytes))
+        if self.samples:
+            last_sample_s, _, _, _ = self.samples[-1]
+            if now_s - last_sample_s < SAMPLE_INTERVAL_S_MIN:
+                return
+        self.samples.append((now_s, self.commands, self.received_bytes, self.sent_bytes))
 
     def throughput_rates(self, now_s: float) -> tuple[float, float, float]:
         """Returns the commands, received bytes and sent bytes per second since the oldest sample."""
@@ -111,6 +116,7 @@ class Statistics:
         )
 
     def reset(self) -> None:
+        """Resets all counters. Each `CommandStats` is reset in place, so that references to it remain valid."""
         usages = self.usages
         self.__init__()  # type: ignore[misc]
         for usage in usages.values():
@@ -151,13 +157,13 @@ class SlowLog:
 def _truncate_arguments(argv: Sequence[bytes]) -> list[bytes]:
     shown = list(argv)
     if len(argv) > SLOWLOG_ARGUMENTS_MAX:
-        shown[SLOWLOG_ARGUMENTS_MAX - 1 :] = [b"... (%d more arguments)" % (len(argv) - SLOWLOG_ARGUMENTS_MAX + 1)]
-    return [
-        word
-        if len(word) <= SLOWLOG_ARGUMENT_BYTES_MAX
-        else word[:SLOWLOG_ARGUMENT_BYTES_MAX] + b"... (%d more bytes)" % (len(word) - 128)
-        for word in shown
-    ]
+        kept_count = SLOWLOG_ARGUMENTS_MAX - 1
+        shown[kept_count:] = [b"... (%d more arguments)" % (len(argv) - kept_count)]
+    for position, word in enumerate(shown):
+        excess_bytes = len(word) - SLOWLOG_ARGUMENT_BYTES_MAX
+        if excess_bytes > 0:
+            shown[position] = word[:SLOWLOG_ARGUMENT_BYTES_MAX] + b"... (%d more bytes)" % excess_bytes
+    return shown
 
 
 class LatencySpikes:
@@ -170,7 +176,10 @@ class LatencySpikes:
     def add(self, event: str, at_s: int, took_ms: int) -> None:
         """Records a spike. Only the longest spike of each second is kept."""
         spikes = self.by_event.setdefault(event, deque(maxlen=SPIKES_MAX))
-        if spikes and spikes[-1][0] == at_s:
-            took_ms = max(spikes.pop()[1], took_ms)
+        if spikes:
+            last_at_s, last_took_ms = spikes[-1]
+            if last_at_s == at_s:
+                spikes.pop()
+                took_ms = max(last_took_ms, took_ms)
         spikes.append((at_s, took_ms))
         self.longest_ms[event] = max(self.longest_ms[event], took_ms)

@@ -117,11 +117,11 @@ class Topology:
     def endpoint(self, member: int, protocol: str) -> NodeEndpoint | None:
         """Returns a member's endpoint for a protocol, or None if it has not announced one."""
         address = self.address(member, protocol)
-        known = self._identity.member_by_id(member)
-        if not address or known is None:
+        identity = self._identity.member_by_id(member)
+        if not address or identity is None:
             return None
         host, port = split_address(address)
-        is_alive = member == self.own_id or self._is_alive(known.name)
+        is_alive = member == self.own_id or self._is_alive(identity.name)
         return NodeEndpoint(b"%040x" % member, host.encode(), port, is_alive, not self.links.is_disconnected(member))
 
     def master_of_shard(self, shard: int) -> int:
@@ -129,11 +129,13 @@ class Topology:
 
     def slot_ranges(self) -> dict[int, list[tuple[int, int]]]:
         """Returns the inclusive slot ranges that each member serves, by member ID."""
-        found: dict[int, list[tuple[int, int]]] = {self.primary_id: []}
+        ranges: dict[int, list[tuple[int, int]]] = {self.primary_id: []}
         for member, shards in groupby(range(SHARDS), self.master_of_shard):
             run = list(shards)
-            found.setdefault(member, []).append((run[0] << SHARD_BITS, (run[-1] + 1 << SHARD_BITS) - 1))
-        return found
+            first_slot = run[0] << SHARD_BITS
+            last_slot = ((run[-1] + 1) << SHARD_BITS) - 1
+            ranges.setdefault(member, []).append((first_slot, last_slot))
+        return ranges
 
     def endpoints_except(self, excluded_id: int, protocol: str) -> list[NodeEndpoint]:
         endpoints = [

@@ -14,6 +14,8 @@ from services.cache.reply import PushMessage, Reply
 
 CHANNEL = b"__redis__:invalidate"
 """The Pub/Sub channel on which RESP2 clients receive client-side caching invalidations."""
+_IGNORED_EVENT_KINDS = frozenset({"n", "m"})
+"""The keyspace event classes that cause no invalidation: new key and key miss."""
 
 
 @dataclass(eq=False, slots=True)
@@ -81,23 +83,25 @@ class InvalidationTracker:
     def record_reads(self, session: TrackingClient, keys: Sequence[bytes], limit: int) -> None:
         """Records that a client has read keys, then shrinks the table to `limit` keys (0: unlimited)."""
         tracking = session.tracking
-        if tracking is None or tracking.is_broadcast or tracking.is_next_other != tracking.opts_in:
+        if tracking is None or tracking.is_broadcast:
+            return
+        # With OPTIN, only a command after CLIENT CACHING is tracked. Otherwise, only such a command is not tracked.
+        is_tracked = tracking.is_next_other == tracking.opts_in
+        if not is_tracked:
             return
         for key in keys:
             self.readers.setdefault(key, set()).add(session.id)
         self.evict_oldest_keys(limit)
 
     def evict_oldest_keys(self, limit: int) -> None:
-        actor, self.current_client = (
-            self.current_client,
-            None,
-        )  # No client changed these keys, so NOLOOP does not apply.
+        current_client = self.current_client
+        self.current_client = None  # No client changed these keys, so NOLOOP does not apply.
         while limit and len(self.readers) > limit:
             self._invalidate_key(next(iter(self.readers)))
-        self.current_client = actor
+        self.current_client = current_client
 
     def on_key_changed(self, _: Database, key: bytes, kind: str, __: str) -> None:
-        if kind in {"n", "m"}:
+        if kind in _IGNORED_EVENT_KINDS:
             return
         if self.prefixes:
             if not self._changed:
@@ -107,8 +111,8 @@ class InvalidationTracker:
             self._invalidate_key(key)
 
     def _invalidate_key(self, key: bytes) -> None:
-        for number in self.readers.pop(key):
-            session = self._sessions.get(number)
+        for client_id in self.readers.pop(key):
+            session = self._sessions.get(client_id)
             if session is None or session.tracking is None or session.tracking.is_broadcast:
                 continue
             if session is not self.current_client or not session.tracking.skips_own:
@@ -117,10 +121,10 @@ class InvalidationTracker:
     def _broadcast(self) -> None:
         changed, self._changed = self._changed, {}
         for prefix, sessions in tuple(self.prefixes.items()):
-            keys = {key: actor for key, actor in changed.items() if key.startswith(prefix)}
+            keys = {key: writer for key, writer in changed.items() if key.startswith(prefix)}
             for session in sessions:
                 skips_own = session.tracking is not None and session.tracking.skips_own
-                wanted: list[Reply] = [key for key, actor in keys.items() if actor is not session or not skips_own]
+                wanted: list[Reply] = [key for key, writer in keys.items() if writer is not session or not skips_own]
                 if wanted:
                     self._send_invalidation(session, wanted)
 
@@ -146,7 +150,8 @@ class InvalidationTracker:
         else:
             return
         if listener is self.waiter:
+            # The message must follow the waiter's reply, so it is sent two iterations later.
             call_soon = asyncio.get_running_loop().call_soon
-            call_soon(call_soon, listener.push, message)  # Messages follow the reply.
+            call_soon(call_soon, listener.push, message)
         else:
             listener.push(message)

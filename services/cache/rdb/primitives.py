@@ -1,6 +1,6 @@
 """Lengths, strings and timestamps, from which all RDB values are built."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from mmap import mmap
 
@@ -11,6 +11,14 @@ STRING_BYTES_MAX = 512 << 20
 _LZF_RATIO_MAX = 88
 """Maximum expansion ratio of LZF: three compressed bytes yield at most 264 bytes."""
 _CACHED_LENGTH_MAX = 1024
+
+# The first byte of a length or a string selects its encoding. A byte below `_LENGTH_14_BITS` is itself the length.
+_LENGTH_14_BITS = 0x40
+_LENGTH_32_BITS = 0x80
+_LENGTH_64_BITS = 0x81
+_STRING_INT8 = 0xC0
+"""A string that is stored as a 1-byte integer. The next two codes stand for integers of 2 and 4 bytes."""
+_STRING_LZF = 0xC3
 
 
 class MalformedRdb(ValueError):
@@ -28,9 +36,11 @@ class _EncodedLengthCache(dict[int, bytes]):
         if length < 1 << 6:
             data = bytes([length])
         elif length < 1 << 14:
-            data = (0x4000 | length).to_bytes(2)
+            data = (_LENGTH_14_BITS << 8 | length).to_bytes(2)
+        elif length < 1 << 32:
+            data = b"\x80" + length.to_bytes(4)  # _LENGTH_32_BITS
         else:
-            data = b"\x80" + length.to_bytes(4) if length < 1 << 32 else b"\x81" + length.to_bytes(8)
+            data = b"\x81" + length.to_bytes(8)  # _LENGTH_64_BITS
         if length <= _CACHED_LENGTH_MAX:
             self[length] = data
         return data
@@ -46,11 +56,11 @@ def encode_string(text: bytes) -> bytes:
 
 def interleave_columns(*columns: tuple[Sequence[bytes], bool]) -> bytes:
     """Interleaves columns row by row. Each column has a flag that says whether its cells get a length prefix."""
-    cells = [
-        part
-        for column, is_string in columns
-        for part in ((map(encode_length, map(len, column)), iter(column)) if is_string else (iter(column),))
-    ]
+    cells: list[Iterator[bytes]] = []
+    for column, is_string in columns:
+        if is_string:
+            cells.append(map(encode_length, map(len, column)))
+        cells.append(iter(column))
     return b"".join(chain.from_iterable(zip(*cells, strict=True)))
 
 
@@ -60,7 +70,7 @@ def encode_timestamp_ms(time_ms: int) -> bytes:
 
 
 class RdbReader:
-    """A cursor over RDB bytes. All methods raise Malformed.
+    """A cursor over RDB bytes. All methods raise MalformedRdb.
 
     No method allocates memory for a count that the input only announces: every element consumes input.
     """
@@ -92,22 +102,25 @@ class RdbReader:
         return self._decode_length(self.read_byte())
 
     def _decode_length(self, first: int) -> int:
-        if first < 0x40:
+        if first < _LENGTH_14_BITS:
             return first
-        if first < 0x80:
-            return (first & 0x3F) << 8 | self.read_byte()
-        if first <= 0x81:
-            return int.from_bytes(self.read_bytes(4 if first == 0x80 else 8))
+        if first < _LENGTH_32_BITS:
+            high_bits = first & 0x3F
+            return high_bits << 8 | self.read_byte()
+        if first <= _LENGTH_64_BITS:
+            size = 4 if first == _LENGTH_32_BITS else 8
+            return int.from_bytes(self.read_bytes(size))
         raise MalformedRdb("invalid length encoding")
 
     def read_string(self) -> bytes:
         """Reads a string, which may be stored as an integer or compressed."""
         first = self.read_byte()
-        if first < 0xC0:
+        if first < _STRING_INT8:
             return self.read_bytes(self._decode_length(first))
-        if first < 0xC3:
-            return b"%d" % int.from_bytes(self.read_bytes(1 << first - 0xC0), "little", signed=True)
-        if first > 0xC3:
+        if first < _STRING_LZF:
+            integer_bytes = 1 << (first - _STRING_INT8)
+            return b"%d" % int.from_bytes(self.read_bytes(integer_bytes), "little", signed=True)
+        if first > _STRING_LZF:
             raise MalformedRdb("invalid string encoding")
         compressed_size = self.read_length()
         size = self.read_length()
@@ -119,7 +132,8 @@ class RdbReader:
         end = self.end
         strings = list[bytes]()
         for _ in range(count):
-            if position < end and (size := data[position]) < 0x40:  # Short strings, inlined for speed.
+            if position < end and data[position] < _LENGTH_14_BITS:  # Short strings, inlined for speed.
+                size = data[position]
                 position += size + 1
                 strings.append(data[position - size : position])
             else:

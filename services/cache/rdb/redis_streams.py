@@ -54,8 +54,8 @@ def encode_stream(stream: Stream) -> list[bytes]:
     parts += map(_encode_id, (stream.last_id, stream.entries.first_id, stream.deleted_id))
     parts += _encode_counter(stream.added), encode_length(len(stream.groups))
     for name, group in stream.groups.items():
-        read = encode_length(_UNKNOWN) if group.entries_read is None else _encode_counter(group.entries_read)
-        parts += encode_string(name), _encode_id(group.last_id), read, encode_length(len(group.pending))
+        entries_read = encode_length(_UNKNOWN) if group.entries_read is None else _encode_counter(group.entries_read)
+        parts += encode_string(name), _encode_id(group.last_id), entries_read, encode_length(len(group.pending))
         for entry_id, pending in group.pending.items():
             parts += (
                 entry_id.to_bytes(_ID_BYTES),
@@ -77,33 +77,48 @@ def _encode_nodes(stream: Stream) -> Iterator[bytes]:
     entries = stream.entries.items()
     while batch := list(islice(entries, NODE_ENTRIES_MAX)):
         ids, rows = zip(*batch, strict=True)
-        if sum(map(len, chain.from_iterable(rows))) <= NODE_BYTES_MAX:
+        size_bytes = sum(map(len, chain.from_iterable(rows)))
+        if size_bytes <= NODE_BYTES_MAX:
             yield _encode_node(ids, rows)
         else:
             yield from (_encode_node((entry_id,), (fields,)) for entry_id, fields in batch)
 
 
 def _encode_node(ids: Sequence[int], rows: Sequence[Fields]) -> bytes:
-    """Encodes a stream's listpack node: the entry count, the first entry's field names, then the entries."""
+    """Encodes a stream's listpack node, which consists of a header and the entries.
+
+    | part | listpack elements |
+    |---|---|
+    | header | live count, deleted count, name count, the first entry's field names, 0 |
+    | entry with `_SAME_FIELDS` | flags, milliseconds delta, sequence delta, values, trailer |
+    | other entry | flags, milliseconds delta, sequence delta, name count, names and values, trailer |
+
+    The trailer is the number of the entry's elements that precede it.
+    """
     integer = encode_listpack_integer
     names = rows[0][::2]
     count = len(ids)
     node_ms, node_sequence = divmod(ids[0], 1 << SEQUENCE_BITS)
     deltas = [
-        integer((each >> SEQUENCE_BITS) - node_ms) + integer((each & SEQUENCE_MAX) - node_sequence) for each in ids
+        integer((entry_id >> SEQUENCE_BITS) - node_ms) + integer((entry_id & SEQUENCE_MAX) - node_sequence)
+        for entry_id in ids
     ]
     parts = [integer(count), integer(0), integer(len(names)), *_encode_elements(names), integer(0)]
-    elements = len(names) + 4
+    element_count = len(names) + 4
     if all(fields[::2] == names for fields in rows):  # The usual case is encoded column by column.
-        values = chain.from_iterable(map(encode_listpack_strings, list(zip(*rows, strict=True))[1::2]))
-        columns = repeat(integer(_SAME_FIELDS)), deltas, *values, repeat(integer(len(names) + 3))
+        value_columns = list(zip(*rows, strict=True))[1::2]
+        values = chain.from_iterable(map(encode_listpack_strings, value_columns))
+        trailer = len(names) + 3
+        columns = repeat(integer(_SAME_FIELDS)), deltas, *values, repeat(integer(trailer))
         parts += chain.from_iterable(zip(*columns, strict=False))
-        elements += count * (len(names) + 4)
+        element_count += count * (trailer + 1)
     else:
         for delta, fields in zip(deltas, rows, strict=True):
-            parts += integer(0), delta, integer(len(fields) // 2), *_encode_elements(fields), integer(len(fields) + 4)
-            elements += len(fields) + 5
-    return encode_string(ids[0].to_bytes(_ID_BYTES)) + encode_string(encode_listpack(b"".join(parts), elements))
+            trailer = len(fields) + 4
+            parts += integer(0), delta, integer(len(fields) // 2), *_encode_elements(fields), integer(trailer)
+            element_count += trailer + 1
+    listpack = encode_listpack(b"".join(parts), element_count)
+    return encode_string(ids[0].to_bytes(_ID_BYTES)) + encode_string(listpack)
 
 
 def _encode_elements(texts: Sequence[bytes]) -> Iterator[bytes]:
@@ -132,9 +147,8 @@ def read_stream(reader: RdbReader, kind: int) -> Stream:
         node_id = reader.read_string()
         if len(node_id) != _ID_BYTES:
             raise MalformedRdb("invalid stream node ID")
-        for entry_id, fields in _iter_stream_node_entries(
-            int.from_bytes(node_id), decode_listpack(reader.read_string())
-        ):
+        elements = decode_listpack(reader.read_string())
+        for entry_id, fields in _iter_stream_node_entries(int.from_bytes(node_id), elements):
             if entry_id <= stream.last_id or not fields:
                 raise MalformedRdb("invalid stream entry")
             stream.add(entry_id, fields)
@@ -158,7 +172,7 @@ def read_stream(reader: RdbReader, kind: int) -> Stream:
 
 
 def _iter_stream_node_entries(node_id: int, elements: Iterator[bytes]) -> Iterator[tuple[int, Fields]]:
-    """Yields the live entries of a node. Their IDs are stored relative to `node_id`."""
+    """Yields the live entries of a node. Their IDs are stored relative to `node_id`. See `_encode_node`."""
 
     def read_elements(count: int) -> list[bytes]:
         taken = list(islice(elements, count)) if 0 <= count <= STRING_BYTES_MAX else None
@@ -170,40 +184,49 @@ def _iter_stream_node_entries(node_id: int, elements: Iterator[bytes]) -> Iterat
     names = read_elements(name_count)
     if live * sum(map(len, names)) > STRING_BYTES_MAX:
         raise MalformedRdb("a stream node expands to more than 512 MB")
-    read_elements(1)
+    read_elements(1)  # The 0 that ends the header.
     template = [word for name in names for word in (name, b"")]
     for _ in range(live + deleted):
         flags, delta_ms, delta_sequence = map(int, read_elements(3))
         if flags & _SAME_FIELDS:
-            template[1::2] = read_elements(name_count + 1)[:-1]
+            template[1::2] = read_elements(name_count + 1)[:-1]  # The last element is the entry's trailer.
             fields = template
         else:
-            fields = read_elements(2 * int(read_elements(1)[0]) + 1)[:-1]
+            pair_count = int(read_elements(1)[0])
+            fields = read_elements(2 * pair_count + 1)[:-1]
         if not flags & _DELETED:
             live -= 1
             if live < 0:
                 raise MalformedRdb("a stream node has more entries than announced")
-            milliseconds = (node_id >> SEQUENCE_BITS) + delta_ms & SEQUENCE_MAX
-            yield milliseconds << SEQUENCE_BITS | (node_id + delta_sequence & SEQUENCE_MAX), tuple(fields)
+            # Both halves of the ID wrap around, like the unsigned integers that Redis uses.
+            milliseconds = ((node_id >> SEQUENCE_BITS) + delta_ms) & SEQUENCE_MAX
+            sequence = (node_id + delta_sequence) & SEQUENCE_MAX
+            yield milliseconds << SEQUENCE_BITS | sequence, tuple(fields)
 
 
 def _read_group(reader: RdbReader, kind: int, stream: Stream) -> ConsumerGroup:
     group = ConsumerGroup(_read_id(reader))
-    read = reader.read_length() if kind >= STREAM_7_0 else stream.count_entries_added_through(group.last_id)
-    group.entries_read = None if read is None or read > INTEGER_MAX else read
-    pending = {
-        reader.read_bytes(_ID_BYTES): (reader.read_time_ms(), _read_counter(reader))
-        for _ in range(reader.read_length())
-    }
+    entries_read = reader.read_length() if kind >= STREAM_7_0 else stream.count_entries_added_through(group.last_id)
+    is_unknown = entries_read is None or entries_read > INTEGER_MAX
+    group.entries_read = None if is_unknown else entries_read
+    pending = dict[bytes, tuple[int, int]]()
+    for _ in range(reader.read_length()):
+        entry_id = reader.read_bytes(_ID_BYTES)
+        delivered_ms = reader.read_time_ms()
+        deliveries = _read_counter(reader)
+        pending[entry_id] = delivered_ms, deliveries
     owners = dict[bytes, bytes]()
     for _ in range(reader.read_length()):
         name = reader.read_string()
         seen_ms = reader.read_time_ms()
         if name in group.consumers:
             raise MalformedRdb("duplicate consumer")
-        group.consumers[name] = Consumer(seen_ms, reader.read_time_ms() if kind >= STREAM_7_2 else seen_ms)
-        owners |= {reader.read_bytes(_ID_BYTES): name for _ in range(reader.read_length())}
-    for _ in range(reader.read_length() if kind >= STREAM_8_8 else 0):
+        active_ms = reader.read_time_ms() if kind >= STREAM_7_2 else seen_ms
+        group.consumers[name] = Consumer(seen_ms, active_ms)
+        for _ in range(reader.read_length()):
+            owners[reader.read_bytes(_ID_BYTES)] = name
+    unowned_count = reader.read_length() if kind >= STREAM_8_8 else 0
+    for _ in range(unowned_count):
         owners[reader.read_bytes(_ID_BYTES)] = _UNOWNED
         group.consumers.setdefault(_UNOWNED, Consumer())
     if owners.keys() != pending.keys():

@@ -47,11 +47,15 @@ _HASH = 4
 _SORTED_SET = 5
 _HASH_WITH_DEADLINES = 24
 _SHARED_TYPE_MAX = 21
+"""The highest type code that has the same meaning in Redis and in Valkey."""
 _VALKEY_HASH_WITH_DEADLINES = 22
 _NATIVE_STREAM = 0xE0
 """The RDB type number of this cache's own stream encoding (`streams.py`). Redis does not use it."""
 _UNSUPPORTED_TYPES = {6: "a module type", 7: "a module type", 28: "the array type", 243: "module metadata"}
 _DOUBLE = struct.Struct("<d")
+_PACKED_CONTAINER = 2
+_INFINITE_SCORES = {254: math.inf, 255: -math.inf}
+"""The special lengths of a score that is stored as text. No text follows them."""
 
 CollectionT = TypeVar("CollectionT", ListValue, SetValue, Hash, SortedSet)
 
@@ -127,8 +131,9 @@ def _encode_expiring_hash(value: ExpiringHash) -> Sequence[bytes]:
     """Encodes a hash, prefixing each field with its expiry time minus the earliest one plus 1 (0: none)."""
     first_ms = value.first_deadline_ms
     fields, values = value.members_and_values()
+    expiring_fields, deadlines_ms = value.deadlines.members_and_values()
     offsets = {
-        field: int(score) - first_ms + 1 for field, score in zip(*value.deadlines.members_and_values(), strict=True)
+        field: int(deadline_ms) - first_ms + 1 for field, deadline_ms in zip(expiring_fields, deadlines_ms, strict=True)
     }
     prefixes = [encode_length(offsets.get(field, 0)) for field in fields]
     rows = interleave_columns((prefixes, False), (fields, True), (values, True))
@@ -145,8 +150,10 @@ def dump_payload_version(payload: bytes) -> int:
 
 def is_valid_dump(payload: bytes) -> bool:
     """Returns whether a payload has a known version and a correct checksum."""
+    if len(payload) <= _FOOTER_BYTES or not is_known_version(dump_payload_version(payload)):
+        return False
     # The CRC of data followed by its own checksum is zero, so the payload need not be sliced.
-    return len(payload) > _FOOTER_BYTES and is_known_version(dump_payload_version(payload)) and not any(crc64(payload))
+    return not any(crc64(payload))
 
 
 def decode_dump(payload: bytes) -> object:
@@ -197,7 +204,8 @@ def read_value(reader: RdbReader, kind: int, version: int) -> object:
             return decode_native_stream(reader.read_string())
     except (ValueError, IndexError) as error:
         raise MalformedRdb(str(error)) from error
-    raise UnsupportedRdb(f"the cache does not support {_UNSUPPORTED_TYPES.get(kind, f'RDB type {kind}')}")
+    type_name = _UNSUPPORTED_TYPES.get(kind, f"RDB type {kind}")
+    raise UnsupportedRdb(f"the cache does not support {type_name}")
 
 
 def _read_strings(reader: RdbReader) -> list[bytes]:
@@ -228,7 +236,11 @@ def _read_listpack_nodes(reader: RdbReader) -> list[bytes]:
     """Reads a quicklist whose nodes are each a listpack (container type 2) or one large element (type 1)."""
     elements = list[bytes]()
     for _ in range(reader.read_length()):
-        elements += _read_listpack(reader) if reader.read_length() == 2 else (reader.read_string(),)
+        container = reader.read_length()
+        if container == _PACKED_CONTAINER:
+            elements += _read_listpack(reader)
+        else:
+            elements.append(reader.read_string())
     return elements
 
 
@@ -244,7 +256,8 @@ def _read_members_with_text_scores(reader: RdbReader) -> list[bytes | float]:
     for _ in range(reader.read_length()):
         member = reader.read_string()
         size = reader.read_byte()
-        cells += member, {254: math.inf, 255: -math.inf}.get(size) or float(reader.read_bytes(size))
+        score = _INFINITE_SCORES[size] if size in _INFINITE_SCORES else float(reader.read_bytes(size))
+        cells += member, score
     return cells
 
 
@@ -253,7 +266,10 @@ def _read_fields_with_deadlines(reader: RdbReader) -> list[bytes | int]:
     first_ms = reader.read_time_ms()
     for _ in range(reader.read_length()):
         offset = reader.read_length()
-        cells += reader.read_string(), reader.read_string(), offset and first_ms + offset - 1
+        deadline_ms = first_ms + offset - 1 if offset else 0
+        field = reader.read_string()
+        value = reader.read_string()
+        cells += field, value, deadline_ms
     return cells
 
 
@@ -268,7 +284,10 @@ def _read_valkey_hash(reader: RdbReader) -> Hash:
         field = reader.read_string()
         value = reader.read_string()
         deadline_ms = reader.read_time_ms()
-        cells += field, value, 0 if deadline_ms == -1 else min(max(deadline_ms, 1), FIELD_DEADLINE_MS_MAX)
+        if deadline_ms == -1:  # The field does not expire.
+            cells += field, value, 0
+        else:
+            cells += field, value, min(max(deadline_ms, 1), FIELD_DEADLINE_MS_MAX)
     return _build_expiring_hash(cells)
 
 
@@ -298,8 +317,10 @@ def _hash_from_columns(fields: Sequence[bytes], values: Sequence[bytes]) -> Hash
 
 def _build_expiring_hash(cells: Sequence[Any]) -> Hash:
     """Builds a hash from triples of field, value and deadline. The deadline 0 means none."""
-    plain = _hash_from_columns(cells[::3], cells[1::3])
-    deadlines = [(field, ms) for field, ms in zip(cells[::3], map(int, cells[2::3]), strict=True) if ms]
+    fields = cells[::3]
+    plain = _hash_from_columns(fields, cells[1::3])
+    deadlines_ms = map(int, cells[2::3])
+    deadlines = [(field, ms) for field, ms in zip(fields, deadlines_ms, strict=True) if ms]
     if not all(0 < ms <= FIELD_DEADLINE_MS_MAX for _, ms in deadlines):
         raise MalformedRdb("invalid field deadline")
     if not deadlines:

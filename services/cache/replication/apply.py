@@ -34,10 +34,11 @@ _log = logging.getLogger(__name__)
 
 
 def _store_strings(database: Database, argv: Argv) -> None:
+    """Applies an MSET. For speed, it computes the slots and writes to their buckets inline."""
     slots = database.slots
     deadlines = database.deadlines
     keys = argv[1::2]
-    expiring = deadlines.buckets
+    has_deadlines = deadlines.buckets
     added = 0
     if database.keyspace.frozen is not None:
         database.keyspace.frozen.save_before_write(list(keys))
@@ -48,7 +49,7 @@ def _store_strings(database: Database, argv: Argv) -> None:
             added += 1
             if len(slot) == KEYS_MAX:
                 slot = database.split_bucket(slot_number)
-        elif expiring:
+        elif has_deadlines:
             deadlines.remove_in_slot(slot_number, key)
         slot[key] = value if len(value) > DIGITS_MAX else intern_number(value, value)
     database.count += added
@@ -79,6 +80,7 @@ _COLLECTIONS: Mapping[bytes, tuple[type, Callable[[Any, Argv], object]]] = {
     b"HSET": (Hash, _set_fields),
     b"ZADD": (SortedSet, _set_scores),
 }
+"""Maps a command to the type of its key's value and the function that applies the command to that value."""
 _POPS = frozenset({b"LPOP", b"RPOP"})
 
 
@@ -91,20 +93,23 @@ def _apply_directly(database: Database, argv: Argv) -> bool:
         _store_strings(database, argv)
         return True
     if name == b"SET" and len(argv) == 5 and argv[3] == b"PXAT":
-        if database.keyspace.memory is not None or not database.try_prepare_silent_write(argv[1]):
+        _, key, string, _, deadline_ms = argv
+        if database.keyspace.memory is not None or not database.try_prepare_silent_write(key):
             return False
-        database.put(argv[1], argv[2])
-        database.deadlines.set(argv[1], int(argv[4]))
+        database.put(key, string)
+        database.deadlines.set(key, int(deadline_ms))
         return True
-    known = _COLLECTIONS.get(name)
-    # Only the handler parses the options of ZADD.
-    if known is None or len(argv) > BULK_ARGUMENTS_MAX or (name == b"ZADD" and argv[2].isalpha()):
+    collection = _COLLECTIONS.get(name)
+    if collection is None or len(argv) > BULK_ARGUMENTS_MAX:
         return False
+    if name == b"ZADD" and argv[2].isalpha():  # Only the handler parses the options of ZADD.
+        return False
+    value_type, apply_to_value = collection
     is_pop = name in _POPS
-    value: Any = database.get_for_fast_path_write(argv[1], known[0], creates=not is_pop)
+    value: Any = database.get_for_fast_path_write(argv[1], value_type, creates=not is_pop)
     if value is None:
         return False
-    known[1](value, argv)
+    apply_to_value(value, argv)
     if is_pop and not value:
         database.remove(argv[1])
     return True
@@ -119,8 +124,8 @@ class EffectApplier:
 
     def apply(self, data: bytes) -> Steps[None]:
         """Applies an encoded batch of replicated writes. Readers are redirected until it is fully applied."""
-        for number, effects in enumerate(decode_effects_in_steps(data)):
-            if number:
+        for step, effects in enumerate(decode_effects_in_steps(data)):
+            if step > 0:
                 self._node.is_partly_applied = True
                 yield
             self._apply_effects(effects)
@@ -130,25 +135,25 @@ class EffectApplier:
         node = self._node
         keyspace = self._node.keyspace
         # This node may be executing commands, even a long script, on other shards.
-        own = node.journal, keyspace.effects, keyspace.served_shards, keyspace.ready
+        saved_state = node.journal, keyspace.effects, keyspace.served_shards, keyspace.ready
         node.journal = keyspace.effects = keyspace.served_shards = None
         keyspace.ready = {}
         node.channels.is_applying_replicated_writes = True
         keyspace.now_ms = 0  # A key expires only when its writer removes it.
         try:
             databases = keyspace.databases
-            direct = 0
+            applied_directly = 0
             for number, argv in effects:
                 database = databases[number] if number < len(databases) else keyspace.ensure_database(number)
                 if _apply_directly(database, argv):
-                    direct += 1
+                    applied_directly += 1
                 else:
                     self._run_handler(database, argv)
-            keyspace.changes += direct
-            keyspace.statistics.writes += direct
+            keyspace.changes += applied_directly
+            keyspace.statistics.writes += applied_directly
         finally:
             node.channels.is_applying_replicated_writes = False
-            node.journal, keyspace.effects, keyspace.served_shards, keyspace.ready = own
+            node.journal, keyspace.effects, keyspace.served_shards, keyspace.ready = saved_state
 
     def _run_handler(self, database: Database, argv: Argv) -> None:
         session = self._session

@@ -49,6 +49,7 @@ class KeyOrElementChange(NamedTuple):
     key: bytes | None
     """The key that changed, or None if the change affects all keys of the database."""
     part: bytes | None
+    """The field or member that changed, or None if the change affects the whole key."""
     words: Argv
     """A command that makes only this change."""
 
@@ -71,13 +72,15 @@ _ELEMENT_COMMANDS = {
     "zrem": (ChangeKind.OVERWRITES, 1, 0),
 }
 """Commands that change elements: the kind of change, the arguments per element, and which of them names it."""
-_WHOLE_KEY_KINDS = dict.fromkeys(
-    ["incr", "incrby", "decr", "decrby", "incrbyfloat", "append", "setrange", "setbit", "bitfield"], ChangeKind.ADDS
-) | dict.fromkeys(
-    ["lpush", "rpush", "lpushx", "rpushx", "linsert", "pfadd", "pfmerge", "pfcount", "xadd"], ChangeKind.JOINS
-)
-_WHOLE_KEY_KINDS |= dict.fromkeys(["pexpireat", "persist", "getex"], ChangeKind.EXPIRY)
-"""Other commands overwrite their keys."""
+_ADDING_COMMANDS = ("incr", "incrby", "decr", "decrby", "incrbyfloat", "append", "setrange", "setbit", "bitfield")
+_JOINING_COMMANDS = ("lpush", "rpush", "lpushx", "rpushx", "linsert", "pfadd", "pfmerge", "pfcount", "xadd")
+_EXPIRY_COMMANDS = ("pexpireat", "persist", "getex")
+_WHOLE_KEY_KINDS = {
+    **dict.fromkeys(_ADDING_COMMANDS, ChangeKind.ADDS),
+    **dict.fromkeys(_JOINING_COMMANDS, ChangeKind.JOINS),
+    **dict.fromkeys(_EXPIRY_COMMANDS, ChangeKind.EXPIRY),
+}
+"""The kind of change that a command makes to a whole key. Other commands overwrite their keys."""
 _ALL_KEYS = frozenset({"flushdb", "flushall", "swapdb"})
 _OPTIONS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 """The ZADD and GEOADD options that may appear between the key and the first score or coordinate."""
@@ -89,14 +92,17 @@ def split_into_changes(argv: Argv) -> Iterator[KeyOrElementChange]:
     assert command is not None
     name = command.name
     if name in _ELEMENT_COMMANDS:
-        kind, step, place = _ELEMENT_COMMANDS[name]
-        begin = 2
-        while name in {"zadd", "geoadd"} and argv[begin].upper() in _OPTIONS:
-            begin += 1
-        for at in range(begin, len(argv), step):
-            yield KeyOrElementChange(kind, argv[1], argv[at + place], (argv[0], argv[1], *argv[at : at + step]))
+        kind, words_per_element, name_offset = _ELEMENT_COMMANDS[name]
+        first_element = 2
+        while name in {"zadd", "geoadd"} and argv[first_element].upper() in _OPTIONS:
+            first_element += 1
+        for at in range(first_element, len(argv), words_per_element):
+            words = (argv[0], argv[1], *argv[at : at + words_per_element])
+            yield KeyOrElementChange(kind, argv[1], argv[at + name_offset], words)
     elif name in {"hpexpireat", "hpersist"}:
-        for field in argv[5 if name == "hpexpireat" else 4 :]:
+        # HPEXPIREAT key time FIELDS count field..., or HPERSIST key FIELDS count field...
+        first_field = 5 if name == "hpexpireat" else 4
+        for field in argv[first_field:]:
             yield KeyOrElementChange(ChangeKind.EXPIRY, argv[1], field, argv)
     elif name == "mset":
         for at in range(1, len(argv), 2):
@@ -168,56 +174,63 @@ class ChangeHistory:
         self._batches: deque[tuple[int, bytes, MergeRecord | None]] = deque()
         """The replicated write batches that are not in the change index yet, with their timestamps."""
         self._last = _new_change_index()
-        self._known_until = 0
+        self._indexed_until = 0
         """The timestamp of the last batch indexed in `_last`, or 0."""
 
     def add(self, arrived: int, data: bytes, merged: MergeRecord | None = None) -> None:
         self._batches.append((arrived, data, merged))
-        if arrived - self._batches[0][0] > INDEX_AFTER_MS << COUNTER_BITS:
+        oldest_arrived, _, _ = self._batches[0]
+        if arrived - oldest_arrived > INDEX_AFTER_MS << COUNTER_BITS:
             self.index_batches(INDEX_STEP_BATCHES)
 
     def drop_changes_through(self, until: int) -> None:
         """Drops the changes up to a timestamp, which every member has applied."""
         batches = self._batches
-        while batches and batches[0][0] <= until:
+        while batches:
+            arrived, _, _ = batches[0]
+            if arrived > until:
+                break
             batches.popleft()
-        if 0 < self._known_until <= until:
+        if 0 < self._indexed_until <= until:
             self._last = _new_change_index()
-            self._known_until = 0
+            self._indexed_until = 0
 
     def index_batches(self, batches_max: int | None = None) -> None:
         """Records the per-key change times of the oldest `batches_max` pending write batches, or of all if None."""
-        for _ in range(len(self._batches) if batches_max is None else batches_max):
+        count = len(self._batches) if batches_max is None else batches_max
+        for _ in range(count):
             arrived, data, merged = self._batches.popleft()
-            self._known_until = arrived
+            self._indexed_until = arrived
             for number, (database, argv) in enumerate(decode_effects(data)):
-                change = arrived if merged is None else ChangeStamp(merged.times[number], arrived, merged.member)
-                for unit in split_into_changes(argv):
-                    is_everywhere = unit.key is None and argv[0].upper() == b"FLUSHALL"
-                    place = (unit.kind, ALL_DATABASES if is_everywhere else database, unit.key, unit.part)
-                    if merged is None or self.last(*place).time < merged.times[number]:
-                        self._last.put(place, change, arrived)
+                stamp = arrived if merged is None else ChangeStamp(merged.times[number], arrived, merged.member)
+                for change in split_into_changes(argv):
+                    is_flushall = change.key is None and argv[0].upper() == b"FLUSHALL"
+                    changed_database = ALL_DATABASES if is_flushall else database
+                    change_key = (change.kind, changed_database, change.key, change.part)
+                    # A merged write can be older than the change that is already indexed.
+                    if merged is None or self.last(*change_key).time < merged.times[number]:
+                        self._last.put(change_key, stamp, arrived)
 
     def last(self, kind: ChangeKind, database: int, key: bytes | None, part: bytes | None = None) -> ChangeStamp:
         """Returns the timestamp of the last change of `kind` to a key or its element `part`, or NEVER if unknown."""
-        found = self._last.get((kind, database, key, part)) or NEVER
-        return ChangeStamp(found, found, 0) if isinstance(found, int) else found
+        stamp = self._last.get((kind, database, key, part)) or NEVER
+        return ChangeStamp(stamp, stamp, 0) if isinstance(stamp, int) else stamp
 
     def snapshot_chunks(self) -> Iterator[bytes]:
         """Yields the change history in encoded chunks for `load_chunk`, as of the start of the iteration."""
         batches = list(self._batches)
-        places = self._last.items()
-        for at in range(0, len(places), CHUNK_ENTRIES):
-            yield _encode(_HistoryChunk(self._known_until, places[at : at + CHUNK_ENTRIES], [], is_last=False))
-        yield _encode(_HistoryChunk(self._known_until, [], batches, is_last=True))
+        entries = self._last.items()
+        for at in range(0, len(entries), CHUNK_ENTRIES):
+            yield _encode(_HistoryChunk(self._indexed_until, entries[at : at + CHUNK_ENTRIES], [], is_last=False))
+        yield _encode(_HistoryChunk(self._indexed_until, [], batches, is_last=True))
 
     def load_chunk(self, chunk: bytes) -> bool:
         """Loads one snapshot chunk of the history. Returns whether more chunks follow. Raises DECODE_ERRORS."""
         saved = _decode(chunk)
-        self._known_until = saved.known_until
+        self._indexed_until = saved.known_until
         self._batches += saved.batches
-        for place, change in saved.places:
-            self._last.put(place, change, 0)
+        for change_key, stamp in saved.places:
+            self._last.put(change_key, stamp, 0)
         return not saved.is_last
 
 

@@ -65,10 +65,13 @@ class ConsistencyCheck:
         self._is_alive = is_alive
         self._dispatch = dispatch
         self._is_repairing = False
+        """Whether this node has started the rebuild that `needs_repair` requires."""
         self._due_s = clock.monotonic_s() + INTERVAL_S
         self._lagging = frozenset[int]()
-        self._own: tuple[StreamSequenceNumber, list[bytes]] | None = None
+        self._local: tuple[StreamSequenceNumber, list[bytes]] | None = None
+        """The log position and this node's digests at it, from their computation until their comparison."""
         self._primary: PrimaryDigests | None = None
+        """The latest digests from the primary. They can arrive before or after `_local` is computed."""
 
     async def run(self) -> None:
         """Starts checks on the primary, and repairs this node when it is first in the repair queue."""
@@ -77,7 +80,8 @@ class ConsistencyCheck:
             await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             now_s = self._clock.monotonic_s()
             lagging = self._replica.lagging_members
-            if self._lagging - lagging:
+            rejoined = self._lagging - lagging
+            if rejoined:
                 self._due_s = min(self._due_s, now_s + REJOIN_DELAY_S)
             self._lagging = lagging
             if now_s >= self._due_s and state.roles.role is Role.PRIMARY and state.node.busy_script is None:
@@ -88,12 +92,13 @@ class ConsistencyCheck:
 
     def _repair_if_own_turn(self) -> None:
         state = self._state
-        own = self._replica.member_id
-        if self._is_repairing:
+        member_id = self._replica.member_id
+        if self._is_repairing:  # The caller has checked that the restore has ended.
             self.needs_repair = self._is_repairing = False
             return
-        first = next((member for member in state.repair_queue if member == own or self._is_alive(member)), None)
-        if first == own and state.roles.role is not Role.PARTITIONED:
+        live_queue = (member for member in state.repair_queue if member == member_id or self._is_alive(member))
+        is_first = next(live_queue, None) == member_id
+        if is_first and state.roles.role is not Role.PARTITIONED:
             _log.warning("rebuilding the keys after a failed consistency check")
             self._is_repairing = True
             self._dispatch(Event.REPAIR)
@@ -102,7 +107,8 @@ class ConsistencyCheck:
         """Starts hashing a keyspace snapshot at replication position `mark`, unless a rebuild is running or due."""
         keyspace = self._state.node.keyspace
         if not self._replica.group.is_restoring and not self.needs_repair:
-            is_primary = mark[0] == self._state.roles.stream
+            stream, _ = mark
+            is_primary = stream == self._state.roles.stream
             self._journal.spawn(
                 self._hash_and_report(mark, KeyspaceSnapshot(keyspace), keyspace.served_shards, is_primary)
             )
@@ -119,17 +125,17 @@ class ConsistencyCheck:
         finally:
             keys.close()
         if not is_primary:
-            self._own = mark, digests.result()
+            self._local = mark, digests.result()
             self._compare()
             return
-        result = tuple(
-            digest if served is None or served[number * SLOTS_PER_DIGEST >> SHARD_BITS] else b""
-            for number, digest in enumerate(digests.result())
-        )
+        served_digests = list[bytes]()
+        for number, digest in enumerate(digests.result()):
+            shard = (number * SLOTS_PER_DIGEST) >> SHARD_BITS
+            is_served = served is None or served[shard]
+            served_digests.append(digest if is_served else b"")
+        entry = PrimaryDigests(mark, branches=[b""] * len(served_digests), digests=tuple(served_digests))
         try:
-            await self._replica.propose(
-                encode(PrimaryDigests(mark, [b""] * len(result), result)), timeout_s=QUORUM_TIMEOUT_S
-            )
+            await self._replica.propose(encode(entry), timeout_s=QUORUM_TIMEOUT_S)
         except ReplicaError as error:
             _log.info("the consistency check was skipped", extra={"reason": str(error)})
 
@@ -140,11 +146,14 @@ class ConsistencyCheck:
             self._compare()
 
     def _compare(self) -> None:
-        if self._own is None or self._primary is None or self._own[0] != self._primary.mark:
+        if self._local is None or self._primary is None:
             return
-        pairs = zip(self._own[1], self._primary.digests, strict=True)
-        self._own = None
-        differing = [number for number, (own, primary) in enumerate(pairs) if primary and own != primary]
+        local_mark, local_digests = self._local
+        if local_mark != self._primary.mark:
+            return
+        pairs = zip(local_digests, self._primary.digests, strict=True)
+        self._local = None
+        differing = [number for number, (local, primary) in enumerate(pairs) if primary and local != primary]
         self.compared += 1
         if differing:
             self.differences += 1

@@ -89,7 +89,7 @@ class Coordinator:
         clock = runtime.clock
         dispatch = self.dispatch
         election_s = section.election_ms / 1000
-        merges = section.isolated == "merge"
+        is_merge_enabled = section.isolated == "merge"
         answers_alone = section.acknowledge == "one"
         self.journal = journal = Journal(
             state, replica, clock, take_snapshot, dispatch, election_s=election_s, answers_alone=answers_alone
@@ -97,11 +97,11 @@ class Coordinator:
         self.shards = ServedShards(state)
         self.delegate = DelegatedShardHolder(state, replica, journal, self.shards, runtime.random, dispatch)
         self.primary = PrimaryRole(state, replica, journal, self.delegate, address=relay_address)
-        lend_at = 0 if merges else section.lend_at
+        lend_at = 0 if is_merge_enabled else section.lend_at
         self._delegator = ShardDelegator(
             state, replica, journal, self.shards, clock, lend_at=lend_at, election_s=election_s
         )
-        after_s = section.isolated_after_ms / 1000 if merges else None
+        after_s = section.isolated_after_ms / 1000 if is_merge_enabled else None
         self.isolation = NetworkPartitionMode(
             state, replica, self.primary, journal, offline_log, clock, dispatch, after_s=after_s
         )
@@ -116,7 +116,9 @@ class Coordinator:
     def _has_old_release_members(self) -> bool:
         """Returns whether any current member last reported a release that lacks hash field expiration."""
         removed = self._replica.members.removed
-        return any(FEATURES not in each for member, each in self._state.addresses.items() if member not in removed)
+        return any(
+            FEATURES not in addresses for member, addresses in self._state.addresses.items() if member not in removed
+        )
 
     # ---- events and actions
 
@@ -140,7 +142,8 @@ class Coordinator:
             case Action.RESUME_JOURNAL:
                 self.journal.resume()
             case Action.CLOSE_JOURNAL | Action.ABORT_JOURNAL:
-                if not self.journal.close(releases=action is Action.CLOSE_JOURNAL):
+                has_sent_replies = self.journal.close(releases=action is Action.CLOSE_JOURNAL)
+                if not has_sent_replies:
                     self._frontend.disconnect_cluster_clients()
                     self.forwarder.cancel_blocked_commands()
             case Action.OPEN_OFFLINE_LOG | Action.CLOSE_OFFLINE_LOG:
@@ -235,21 +238,22 @@ class Coordinator:
 
     def knows_addresses(self) -> bool:
         """Returns whether the addresses of this node and the primary are known. Sentinel and Cluster need them."""
-        known = self._state.addresses
-        own = self._replica.member_id
-        return self._state.primary in known and known.get(own, {}).get("redis") == self._addresses["redis"]
+        announced = self._state.addresses
+        local_addresses = announced.get(self._replica.member_id, {})
+        return self._state.primary in announced and local_addresses.get("redis") == self._addresses["redis"]
 
     def _unannounced(self) -> AnnounceAddresses | None:
         """Returns the command that publishes this node's addresses and status, unless the replicated state has them."""
         state = self._state
         member = self._replica.member_id
-        own = self._addresses, self.delegate.incarnation, self.consistency.needs_repair
-        known = state.addresses.get(member), state.incarnations.get(member), member in state.repair_queue
-        return None if known == own else AnnounceAddresses(member, *own)
+        current = self._addresses, self.delegate.incarnation, self.consistency.needs_repair
+        announced = state.addresses.get(member), state.incarnations.get(member), member in state.repair_queue
+        return None if announced == current else AnnounceAddresses(member, *current)
 
     async def _announce_addresses(self, timeout_s: float) -> None:
         """Publishes this node's addresses and status unless the replicated state has them."""
-        if (command := self._unannounced()) and self._replica.leadership.leader:
+        command = self._unannounced()
+        if command and self._replica.leadership.leader:
             try:
                 await self._replica.propose(encode(command), timeout_s=timeout_s)
             except ReplicaError as error:

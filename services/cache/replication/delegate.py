@@ -42,6 +42,7 @@ class DelegatedShardHolder:
         self._random = random
         self._dispatch = dispatch
         self._has_returned = asyncio.Event()
+        """Set when a return of shards commits or the incarnation changes. It wakes `return_all_shards`."""
         self.incarnation = random.integer(1, 1 << INCARNATION_BITS)
         """A random ID under which the primary delegates shards to this process; 0 if it accepts none."""
 
@@ -108,14 +109,17 @@ class DelegatedShardHolder:
         member = self._replica.member_id
         statistics = self._state.node.keyspace.statistics
         commands = 0
-        unused_s = 0.0
+        idle_s = 0.0
         while True:
             interval_s = POLL_INTERVAL_S if self._state.delegations.by_id else UNDELEGATED_POLL_INTERVAL_S
             await asyncio.sleep(aligned_delay_s(interval_s))
             self.reconcile()
-            unused_s = unused_s + interval_s if statistics.cluster_commands == commands else 0.0
+            if statistics.cluster_commands == commands:
+                idle_s += interval_s
+            else:
+                idle_s = 0.0
             commands = statistics.cluster_commands
-            if unused_s >= IDLE_RETURN_S:
+            if idle_s >= IDLE_RETURN_S:
                 self.return_shards(range(SHARDS))
             for delegation_id, delegation in tuple(self._state.delegations.by_id.items()):
                 is_stale = delegation.incarnation != self.incarnation and delegation_id != self._roles.stream

@@ -53,15 +53,17 @@ class ShardDelegator:
         self._lend_at = lend_at
         self._election_s = election_s
         self._recalled = set[int]()
-        self._kept_until_s = [0.0] * SHARDS
-        self._since_s: dict[int, float] = {}
-        """The time at which each member was first seen unresponsive, or each delegation revoked."""
+        """The shards whose recall has been requested. A poll removes those that have returned."""
+        self._delegable_from_s = [0.0] * SHARDS
+        """For each shard, the earliest time at which it may be delegated again."""
+        self._unavailable_since_s: dict[int, float] = {}
+        """The time at which a member was first seen unresponsive or a delegation revoked, by the ID of either."""
         state.node.on_shard_miss = self.recall_shards
 
     def recall_shards(self, shards: Collection[int]) -> None:
         """Proposes that delegated shards return to this node, because its clients need them."""
         for shard in shards:
-            self._kept_until_s[shard] = self._clock.monotonic_s() + REDELEGATION_DELAY_S
+            self._delegable_from_s[shard] = self._clock.monotonic_s() + REDELEGATION_DELAY_S
         if not self._recalled.issuperset(shards):
             self._recalled.update(shards)
             self._journal.spawn(self._propose(RecallShards(sorted(shards))))
@@ -73,26 +75,28 @@ class ShardDelegator:
     async def run(self) -> None:
         """Delegates, recalls and revokes shards while this node is the primary."""
         statistics = self._state.node.keyspace.statistics
-        counted = 0
-        counted_s = 0.0
+        window_start_commands = 0
+        window_start_s = 0.0
         is_busy = False
         while True:
-            is_idle = not self._state.delegations.by_id and statistics.cluster_commands == counted and not is_busy
+            has_new_commands = statistics.cluster_commands != window_start_commands
+            is_idle = not (self._state.delegations.by_id or has_new_commands or is_busy)
             await asyncio.sleep(aligned_delay_s(RATE_WINDOW_S if is_idle else POLL_INTERVAL_S))
             now_s = self._clock.monotonic_s()
             is_busy = False
-            if now_s - counted_s >= RATE_WINDOW_S - POLL_INTERVAL_S / 2:
-                rate = (statistics.cluster_commands - counted) / (now_s - counted_s)
-                counted = statistics.cluster_commands
-                counted_s = now_s
+            window_s = now_s - window_start_s
+            if window_s >= RATE_WINDOW_S - POLL_INTERVAL_S / 2:  # The poll that is nearest to the window's end.
+                rate = (statistics.cluster_commands - window_start_commands) / window_s
+                window_start_commands = statistics.cluster_commands
+                window_start_s = now_s
                 is_busy = bool(self._lend_at) and rate >= self._lend_at
             if self._is_primary:
                 await self._reclaim_shards()
             else:
                 self._recalled.clear()
-                self._since_s.clear()
-            is_free = not self._shards.leaving and self._state.node.busy_script is None
-            if is_busy and is_free and self._is_primary:
+                self._unavailable_since_s.clear()
+            can_delegate = not self._shards.leaving and self._state.node.busy_script is None
+            if is_busy and can_delegate and self._is_primary:
                 self._rebalance(now_s)
 
     @property
@@ -105,19 +109,20 @@ class ShardDelegator:
         self._recalled = {shard for shard in self._recalled if delegations.of_shards[shard]}
         if self._recalled:
             await self._propose(RecallShards(sorted(self._recalled)))
-        for known, delegation in tuple(delegations.by_id.items()):
+        for delegation_id, delegation in tuple(delegations.by_id.items()):
             if delegation.is_revoked:
-                if self._has_been_unavailable_for(known, self._election_s):
-                    await self._propose(ReclaimShards(known))
+                if self._has_been_unavailable_for(delegation_id, self._election_s):
+                    await self._propose(ReclaimShards(delegation_id))
             elif self._is_responsive(delegation.member):
-                self._since_s.pop(delegation.member, None)
+                self._unavailable_since_s.pop(delegation.member, None)
             elif self._has_been_unavailable_for(delegation.member, REVOKE_AFTER_S):
-                await self._propose(RevokeDelegation(known))
+                await self._propose(RevokeDelegation(delegation_id))
 
-    def _has_been_unavailable_for(self, what: int, for_s: float) -> bool:
-        """Returns whether `for_s` seconds have passed since the timer `what` started. The first call starts it."""
+    def _has_been_unavailable_for(self, member_or_delegation: int, duration_s: float) -> bool:
+        """Returns whether `duration_s` seconds have passed since the first call for this ID."""
         now_s = self._clock.monotonic_s()
-        return now_s - self._since_s.setdefault(what, now_s) >= for_s
+        since_s = self._unavailable_since_s.setdefault(member_or_delegation, now_s)
+        return now_s - since_s >= duration_s
 
     def _is_responsive(self, member: int) -> bool:
         progress = self._replica.group.core.progress.get(member)
@@ -126,36 +131,45 @@ class ShardDelegator:
     def _rebalance(self, now_s: float) -> None:
         """Delegates shards so that each eligible node serves as many as the primary."""
         state = self._state
-        replica = self._replica
-        in_use = self._pinned_shards()
-        free = [
-            shard
-            for shard in range(SHARDS)
-            if self._shards.served_shards[shard] and shard not in in_use and self._kept_until_s[shard] <= now_s
-        ]
-        others = [
-            member
-            for member in sorted(
-                replica.current_and_pending_members - {replica.member_id} - replica.configuration.learners
-            )
-            if state.incarnations.get(member)
-            and self._is_responsive(member)
-            and replica.has_caught_up(member, LAG_ENTRIES_MAX)
-        ]
-        share = SHARDS // (len(others) + 1)
-        for member in others:
+        delegable = self._delegable_shards(now_s)
+        delegates = self._eligible_delegates()
+        share = SHARDS // (len(delegates) + 1)
+        for member in delegates:
             held = [shard for shard in range(SHARDS) if state.delegations.delegate_of_shard(shard) == member]
             if len(held) > share:
                 self._journal.spawn(self._propose(RecallShards(held[share:])))
-            elif given := free[len(free) - min(share - len(held), len(free)) :]:
-                free = free[: -len(given)]
-                self._shards.leaving.update(given)
+                continue
+            count = min(share - len(held), len(delegable))
+            if count > 0:
+                transferred = delegable[-count:]
+                delegable = delegable[:-count]
+                self._shards.leaving.update(transferred)
                 self._shards.refresh()
-                self._journal.propose_shard_transfer(ShardTransfer(given, member, state.incarnations[member]))
+                self._journal.propose_shard_transfer(ShardTransfer(transferred, member, state.incarnations[member]))
+
+    def _delegable_shards(self, now_s: float) -> list[int]:
+        """Returns the shards that this node serves, except those that are pinned or were recalled recently."""
+        pinned = self._pinned_shards()
+        served = [shard for shard in range(SHARDS) if self._shards.served_shards[shard]]
+        return [shard for shard in served if shard not in pinned and self._delegable_from_s[shard] <= now_s]
+
+    def _eligible_delegates(self) -> list[int]:
+        """Returns the other voters that accept shards, respond, and have caught up with the log."""
+        replica = self._replica
+        other_voters = replica.current_and_pending_members - {replica.member_id} - replica.configuration.learners
+        eligible = list[int]()
+        for member in sorted(other_voters):
+            accepts_shards = bool(self._state.incarnations.get(member))
+            if accepts_shards and self._is_responsive(member) and replica.has_caught_up(member, LAG_ENTRIES_MAX):
+                eligible.append(member)
+        return eligible
 
     def _pinned_shards(self) -> Collection[int]:
         """Returns the shards on which clients of this node are blocked or subscribed."""
         node = self._state.node
-        calls = [(lookup_command(waiting.words), waiting.words) for waiting in node.waiting.values()]
-        keys = {key for command, argv in calls if command is not None for key in command.keys_of(argv)}
-        return {shard_of(key) for key in keys | node.channels.sharded.subscribers.keys()}
+        keys = set(node.channels.sharded.subscribers)
+        for waiting in node.waiting.values():
+            command = lookup_command(waiting.words)
+            if command is not None:
+                keys.update(command.keys_of(waiting.words))
+        return {shard_of(key) for key in keys}

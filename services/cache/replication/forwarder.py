@@ -87,6 +87,7 @@ class CommandForwarder:
         self._sender = random.integer(1, 1 << SENDER_BITS)
         self._number = 0
         self._sent: dict[int, asyncio.Future[Reply]] = {}
+        """The replies that this node awaits from the primary, by command number."""
         self._epoch = 0
         self._waiting: set[asyncio.Future[Reply]] = set()
         """The pending replies to commands that other nodes forwarded and that are blocked on this node."""
@@ -114,7 +115,8 @@ class CommandForwarder:
             await self._replica.propose(encode(forwarded), timeout_s=QUORUM_TIMEOUT_S)
         except (ReplicaError, ValueError) as error:
             if not reply.done():
-                reply.set_exception(CommandError(NO_MAJORITY_ERROR if isinstance(error, ReplicaError) else TOO_LONG))
+                message = NO_MAJORITY_ERROR if isinstance(error, ReplicaError) else TOO_LONG
+                reply.set_exception(CommandError(message))
 
     def on_reply(self, answer: ForwardedReply) -> None:
         reply = self._sent.get(answer.number) if answer.sender == self._sender else None
@@ -136,10 +138,10 @@ class CommandForwarder:
 
     def execute(self, command: ForwardedCommand) -> None:
         """Schedules a forwarded command, which runs only if this node is the primary of the command's epoch."""
-        answer = partial(self._send_reply, command.sender, command.number, command.protocol)
-        asyncio.get_running_loop().call_soon(self._execute, command.epoch, command.protocol, command.words, answer)
+        send_reply = partial(self._send_reply, command.sender, command.number, command.protocol)
+        asyncio.get_running_loop().call_soon(self._execute, command.epoch, command.protocol, command.words, send_reply)
 
-    def _execute(self, epoch: int, protocol: int, argv: Argv, answer: Callable[[Reply], None]) -> None:
+    def _execute(self, epoch: int, protocol: int, argv: Argv, send_reply: Callable[[Reply], None]) -> None:
         if not self._journal.is_open or self._state.roles.stream != epoch:
             return
         node = self._state.node
@@ -151,17 +153,17 @@ class CommandForwarder:
         try:
             reply = node.run(session, argv)
         except CommandError as error:
-            answer(error)
+            send_reply(error)
             return
         if not isinstance(reply, BlockOnKeys):
-            answer(reply)
+            send_reply(reply)
             return
 
         def on_unblocked(reply: "asyncio.Future[Reply]") -> None:
             self._waiting.discard(reply)
             if not reply.cancelled():
                 error = reply.exception()
-                answer(reply.result() if error is None else CommandError(str(error)))
+                send_reply(reply.result() if error is None else CommandError(str(error)))
 
         waiting = node.block(session, argv, reply)
         waiting.add_done_callback(on_unblocked)
@@ -221,10 +223,11 @@ class CommandForwarder:
         member = self._replica.member_id
         while True:
             await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
-            is_wanted = bool(channels.plain.subscribers or channels.patterns.subscribers)
-            if state.roles.role is not Role.PRIMARY and is_wanted != (member in state.subscribed_members):
-                self._is_withdrawing = not is_wanted
-                await self._announce_pubsub_interest(has_subscribers=is_wanted)
+            has_subscribers = bool(channels.plain.subscribers or channels.patterns.subscribers)
+            is_announced = member in state.subscribed_members
+            if state.roles.role is not Role.PRIMARY and has_subscribers != is_announced:
+                self._is_withdrawing = not has_subscribers
+                await self._announce_pubsub_interest(has_subscribers=has_subscribers)
                 self._is_withdrawing = False
 
     # ---- redirections

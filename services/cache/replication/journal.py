@@ -70,27 +70,32 @@ class Journal:
         self._lease_s = election_s * LEASE_FRACTION
         self._answers_alone = answers_alone
         self._is_paused = False
+        """Whether commands wait because this delegate is returning its last shard."""
         self._is_snapshot_due = False
         """Whether commands are paused so that a snapshot can start, which requires that no writes are uncommitted."""
         self._is_log_long = False
+        """Whether commands wait because the log exceeds LOG_BYTES_MAX. `_compact_log` runs meanwhile."""
         self._leased_until_s = 0.0
         self._buffered: list[Effect] = []
         """Executed writes that are not in a batch yet."""
         self._is_flush_scheduled = False
         self._statistics = state.node.keyspace.statistics
-        self._large_at_writes = 0
+        self._second_batch_at_writes = 0
         """The value of the write counter at which a second batch is sent while the first is in flight."""
-        self._batches = 0
-        self._committed = 0
+        self._last_batch = 0
+        """The number of the last batch. Batches are numbered from 1 each time that the journal opens."""
+        self._committed_batch = 0
+        """The number of the last committed batch. It never exceeds `_last_batch`."""
         self._uncommitted_bytes = 0
         self._parts: deque[Effects] = deque()
         """The log entries of replicated writes that have not been proposed to Raft yet."""
         self._proposed_bytes = 0
+        """The part of `_uncommitted_bytes` that has been proposed. The rest is in `_parts`."""
         self._held: deque[tuple[int, Callable[[], None]]] = deque()
         """The callbacks that send delayed replies, each with the number of the batch that must commit first."""
         self._readers: list[Callable[[], None]] = []
-        """Callbacks that wait for this node to hold the read lease. Opening the journal replaces the list."""
-        self._is_renewing = False
+        """Callbacks that wait for this node to hold the read lease. Closing the journal replaces the list."""
+        self._is_renewing_lease = False
         self._capacity_waiters: list[Callable[[], None]] = []
         self._tasks: set[asyncio.Task[None]] = set()
         state.node.on_partial_failure = self._on_command_failed
@@ -110,7 +115,8 @@ class Journal:
     @property
     def holds(self) -> bool:
         """Whether replies must be delayed, because writes are uncommitted or this node has no valid lease."""
-        if (self._buffered or self._batches > self._committed) and not self._answers_alone:
+        has_uncommitted_writes = self._buffered or self._last_batch > self._committed_batch
+        if has_uncommitted_writes and not self._answers_alone:
             return True
         return not self.is_leased
 
@@ -121,21 +127,21 @@ class Journal:
 
     def call_when_replicated(self, then: Callable[[], None]) -> None:
         """Runs the callback once all writes executed so far are committed."""
-        batch = self._batches + 1 if self._buffered else self._batches
-        if batch > self._committed:
+        batch = self._last_batch + 1 if self._buffered else self._last_batch
+        if batch > self._committed_batch:
             self._held.append((batch, then))
         else:
             then()
 
     def call_when_committed(self, release: Callable[[], None]) -> None:
         """Calls `release` when the replies to the commands that have just run may be sent."""
-        batch = self._batches + 1 if self._buffered else self._batches
-        if batch > self._committed and not self._answers_alone:
+        batch = self._last_batch + 1 if self._buffered else self._last_batch
+        if batch > self._committed_batch and not self._answers_alone:
             self._held.append((batch, release))
             return
         self._readers.append(release)
-        if not self._is_renewing:
-            self._is_renewing = True
+        if not self._is_renewing_lease:
+            self._is_renewing_lease = True
             self.spawn(self._renew_lease())
 
     # ---- actions of the state machine
@@ -147,7 +153,7 @@ class Journal:
 
     def open(self) -> None:
         """Enables this node to execute writes, and starts replicating them as a new sequence of log entries."""
-        self._batches = self._committed = self._uncommitted_bytes = self._proposed_bytes = 0
+        self._last_batch = self._committed_batch = self._uncommitted_bytes = self._proposed_bytes = 0
         self._is_snapshot_due = self._is_paused = False
         self._state.node.set_journal(self._buffer_effects)
         self.is_open = True
@@ -170,7 +176,8 @@ class Journal:
         if node.busy_script is not None:
             node.busy_script.abort()
         self._leased_until_s = 0.0
-        releases = releases and not self._buffered and self._batches == self._committed
+        is_all_committed = not self._buffered and self._last_batch == self._committed_batch
+        releases = releases and is_all_committed
         if self._buffered:
             self._roles.has_diverged = True
             self._buffered = []
@@ -204,8 +211,8 @@ class Journal:
 
     def _wake_capacity_waiters(self) -> None:
         if self._capacity_waiters and (self.has_capacity or not self.is_open):
-            stopped, self._capacity_waiters = self._capacity_waiters, []
-            for callback in stopped:
+            waiters, self._capacity_waiters = self._capacity_waiters, []
+            for callback in waiters:
                 callback()
 
     # ---- effects
@@ -218,12 +225,13 @@ class Journal:
 
     def _flush_if_idle(self) -> None:
         self._is_flush_scheduled = False
-        in_flight = self._batches - self._committed
-        if not in_flight or (in_flight < UNCOMMITTED_BATCHES_MAX and self._statistics.writes >= self._large_at_writes):
+        in_flight = self._last_batch - self._committed_batch
+        is_second_batch_large = self._statistics.writes >= self._second_batch_at_writes
+        if not in_flight or (in_flight < UNCOMMITTED_BATCHES_MAX and is_second_batch_large):
             self._flush()
 
     def _flush(self) -> None:
-        self._large_at_writes = self._statistics.writes + SECOND_BATCH_COMMANDS_MIN
+        self._second_batch_at_writes = self._statistics.writes + SECOND_BATCH_COMMANDS_MIN
         buffered, self._buffered = self._buffered, []
         if buffered and self.is_open:
             self._append_batch(buffered)
@@ -260,15 +268,15 @@ class Journal:
         time = self._state.time.next()
         if state.changes is not None:
             state.changes.add(time, data, merged)
-        self._batches += 1
+        self._last_batch += 1
         for start in range(0, len(data), PART_BYTES):
-            roles.last_local_sequence = number = roles.last_local_sequence + 1
+            roles.last_local_sequence += 1
             part = data[start : start + PART_BYTES]
             is_last = start + PART_BYTES >= len(data)
             self._uncommitted_bytes += len(part)
-            self._parts.append(
-                Effects(roles.stream, number, part, is_last, time, merged if is_last else None, is_mark, moved)
-            )
+            part_merged = merged if is_last else None
+            entry = Effects(roles.stream, roles.last_local_sequence, part, is_last, time, part_merged, is_mark, moved)
+            self._parts.append(entry)
         self._propose_parts()
 
     def _propose_parts(self) -> None:
@@ -300,7 +308,7 @@ class Journal:
         self._uncommitted_bytes -= len(effects.data)
         self._proposed_bytes -= len(effects.data)
         if effects.is_last:
-            self._committed += 1
+            self._committed_batch += 1
         if self._parts:
             self._propose_parts()
         self._flush_if_idle()
@@ -311,8 +319,12 @@ class Journal:
             self._is_log_long = True
             self.spawn(self._compact_log())
         held = self._held
-        while held and held[0][0] <= self._committed:
-            held.popleft()[1]()
+        while held:
+            batch, release = held[0]
+            if batch > self._committed_batch:
+                break
+            held.popleft()
+            release()
         self._wake_capacity_waiters()
 
     async def _compact_log(self) -> None:
@@ -332,11 +344,11 @@ class Journal:
             while self._readers:
                 await self._renew_lease_once()
         finally:
-            self._is_renewing = False
+            self._is_renewing_lease = False
 
     async def _renew_lease_once(self) -> None:
         """Confirms with a majority that this node still serves its keys, and releases the waiting replies."""
-        readers = self._readers
+        readers = self._readers  # If the list is replaced during the barrier, the journal has closed meanwhile.
         count = len(self._readers)
         requested_s = self._clock.monotonic_s()
         try:
@@ -361,7 +373,8 @@ class Journal:
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
             if self.is_open:
                 self._dispatch(Event.REPLICATION_FAILED)
             with job_item("journal", f"epoch {self._state.epoch}"):

@@ -49,12 +49,9 @@ class PrimaryRelays:
         """Returns a protocol that relays a new client to the primary or rejects it, or None to serve it locally."""
         if self.primary() == "":
             return None
-        # Each relay needs two file descriptors.
-        return (
-            ClientRelayProtocol(self, port)
-            if 2 * len(self.open) < connection_limit()
-            else _TooManyClientsProtocol(port.node.requests)
-        )
+        if 2 * len(self.open) < connection_limit():  # Each relay needs two file descriptors.
+            return ClientRelayProtocol(self, port)
+        return _TooManyClientsProtocol(port.node.requests)
 
     def abort_connections(self) -> None:
         """Aborts the proxied connections within REPLY_GRACE_S. Called when the primary changes."""
@@ -67,8 +64,9 @@ class PrimaryRelays:
 
     async def stop(self, within_s: float) -> None:
         """Stops relaying commands, and waits up to `within_s` seconds for clients to receive pending replies."""
-        if ends := [relay.close_gracefully() for relay in tuple(self.open)]:
-            await asyncio.wait(ends, timeout=within_s)
+        closing = [relay.close_gracefully() for relay in tuple(self.open)]
+        if closing:
+            await asyncio.wait(closing, timeout=within_s)
 
 
 class RejectingProtocol(asyncio.Protocol):
@@ -100,12 +98,15 @@ class ClientRelayProtocol(asyncio.Protocol):
         self._relays = relays
         self._port = port
         self._primary: asyncio.Transport | None = None
+        """The connection to the primary, or None until it is established."""
         self._closed: asyncio.Future[None] | None = None
         """A future that `close_gracefully` creates and that completes when the client connection is closed."""
         self._early_input = b""
         """Input that arrived before the primary was connected. Reading pauses after it."""
         self._has_input_ended = False
+        """Whether no further input is forwarded, because the client has sent EOF or the relay is closing."""
         self._abort_timer: asyncio.TimerHandle | None = None
+        """The timer that aborts the connection, or None unless the primary has changed since it was connected."""
         self._waits_until_s = asyncio.get_running_loop().time() + PRIMARY_WAIT_S
         self._attempt: asyncio.Timeout | None = None
         """The timeout of the current attempt to connect to the primary, or None."""
@@ -198,11 +199,13 @@ class ClientRelayProtocol(asyncio.Protocol):
         transport = self._transport
         while loop.time() < self._waits_until_s:
             address = self._relays.primary()
-            if address and await self._connect_to(address):
-                return
+            if address:
+                is_connected = await self._connect_to(address)
+                if is_connected:
+                    return
             if transport.is_closing():
                 return
-            if address == "":
+            if address == "":  # This node is the primary.
                 self._serve_locally()
                 return
             await asyncio.sleep(RETRY_INTERVAL_S)

@@ -218,16 +218,14 @@ class RoleStateMachine:
         if event not in TRANSITIONS[before]:
             raise InvalidTransition(f"{event.name} in role {before.name}, after: {', '.join(self._history)}")
         role, actions = TRANSITIONS[before][event]
+        needs_committed_keys = role is not before and role in {Role.REPLICA, Role.PARTITIONED}
         if before is Role.REBUILDING:
             self.has_diverged = False
-        elif (
-            role is not before
-            and role in {Role.REPLICA, Role.PARTITIONED}
-            and (self.has_uncommitted_writes or has_unproposed)
-        ):
-            kept = (action for action in actions if action is not Action.OPEN_OFFLINE_LOG and action not in _REBUILD)
+        elif needs_committed_keys and (self.has_uncommitted_writes or has_unproposed):
+            omitted = (Action.OPEN_OFFLINE_LOG, *_REBUILD)
+            remaining = [action for action in actions if action not in omitted]
             role = Role.REBUILDING
-            actions = (*kept, *_REBUILD)
+            actions = (*remaining, *_REBUILD)
         if role not in WRITERS:
             self.stream = self.last_local_sequence = self.last_committed_sequence = 0
         elif before not in WRITERS:

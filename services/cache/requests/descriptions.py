@@ -64,8 +64,10 @@ def resources_of(command: Command, argv: Argv) -> Argv:
             return _resources_of_valid_call(command, argv)
         except CommandError:
             pass  # SORT parses its options to find its keys.
-    first = command.keys[0]
-    return argv[first : first + 1] if first and command.name != "migrate" else ()
+    first_key = command.keys[0]  # The position of the first key, or 0 if it has no fixed position.
+    if not first_key or command.name == "migrate":
+        return ()
+    return argv[first_key : first_key + 1]
 
 
 def _resources_of_valid_call(command: Command, argv: Argv) -> Argv:
@@ -85,7 +87,9 @@ def classify_error(message: str) -> tuple[Outcome, str]:
     outcome = _OUTCOMES.get(code)
     if outcome is None:
         return REJECTED, OTHER_CODE
-    return FAILED if message.startswith(_SERVER_ERRORS) else outcome, code
+    if message.startswith(_SERVER_ERRORS):
+        return FAILED, code
+    return outcome, code
 
 
 def redact_message(argv: Argv, message: str) -> str:
@@ -97,7 +101,12 @@ def redact_message(argv: Argv, message: str) -> str:
     if message.startswith("ERR Protocol error"):
         return message.partition(", got")[0]
     command = lookup_command(argv) if argv else None
-    if command is None or command.name.partition("|")[0] not in _COMMANDS_WITH_PASSWORDS:
+    if command is None:
         return message
-    quotation = None if message.startswith(_MESSAGES_WITHOUT_ARGUMENTS) else _QUOTATION.search(message)
-    return message if quotation is None else f"{message[: quotation.start()].rstrip()} {REDACTED}"
+    base_name = command.name.partition("|")[0]
+    if base_name not in _COMMANDS_WITH_PASSWORDS or message.startswith(_MESSAGES_WITHOUT_ARGUMENTS):
+        return message
+    quotation = _QUOTATION.search(message)
+    if quotation is None:
+        return message
+    return f"{message[: quotation.start()].rstrip()} {REDACTED}"

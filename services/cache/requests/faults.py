@@ -27,6 +27,7 @@ _DATA_GROUPS = frozenset(
 _OTHER_EXPLORED = frozenset({"exec", "publish", "spublish", "watch"})
 _CONDITIONAL_WRITES = frozenset({"expire", "expireat", "getex", "msetex", "pexpire", "pexpireat"})
 """The commands that set no TTL if they reply with nil or 0."""
+_CURSOR_DIGITS_MAX = 20
 
 
 def prepare_request(request: RedisRequest, session: Session, argv: Argv) -> None:
@@ -38,24 +39,24 @@ def prepare_request(request: RedisRequest, session: Session, argv: Argv) -> None
         return
     request.writes = WriteSummary()
     request.command = command
-    for each, call_argv in calls_of(session, command, argv):
-        request.writes.add(each, call_argv, session.keyspace.now_ms)
-    request.is_conditional = command.name in _CONDITIONAL_WRITES or (
-        command.name == "set" and any(word.upper() in (b"NX", b"XX") for word in argv[3:])
-    )
+    for called, call_argv in calls_of(session, command, argv):
+        request.writes.add(called, call_argv, session.keyspace.now_ms)
+    is_conditional_set = command.name == "set" and any(word.upper() in (b"NX", b"XX") for word in argv[3:])
+    request.is_conditional = command.name in _CONDITIONAL_WRITES or is_conditional_set
     if session.replies_to_skip:
         return
     request.possible_errors = codes_of_call(session, command, argv)
     if request.possible_errors:
         kinds.add(rule.ERROR)
-    if command.name in SCAN_CURSOR_POSITIONS and session.queued is None and _can_get_empty_page(session, command, argv):
+    is_immediate_scan = command.name in SCAN_CURSOR_POSITIONS and session.queued is None
+    if is_immediate_scan and _can_get_empty_page(session, command, argv):
         kinds.add(rule.PARTIAL)
 
 
 def _can_get_empty_page(session: Session, command: Command, argv: Argv) -> bool:
     """Returns whether Redis can reply to a scan with an empty page. It returns a compact collection in one page."""
     cursor = argv[SCAN_CURSOR_POSITIONS[command.name]]
-    if not cursor.isdigit() or len(cursor) > 20 or int(cursor) >= EMPTY_PAGE_FLAG:
+    if not cursor.isdigit() or len(cursor) > _CURSOR_DIGITS_MAX or int(cursor) >= EMPTY_PAGE_FLAG:
         return False  # The page after an empty one is real, so that an iteration ends whatever the rule.
     if command.name == "scan":
         return session.lists_all_keys and len(session.database) > 0
@@ -72,17 +73,17 @@ class RedisFaultSupport(FaultSupport):
         self._with_resources = {"EXEC"}
         for command in iter_all_commands():
             name = command.name.upper()
-            if command.keys[0] or command.find_keys is not None or command.group == "pubsub":
+            first_key, _, _ = command.keys
+            has_keys = first_key != 0 or command.find_keys is not None
+            if has_keys or command.group == "pubsub":
                 self._with_resources.add(name)
             self._codes[name] = codes_of_command(command)
             self._kinds[name] = _kinds_of_command(command, has_errors=bool(self._codes[name]))
 
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:
-        return (
-            rule.NETWORK_KINDS
-            if operation.name.startswith("SENTINEL|")
-            else self._kinds.get(operation.name, frozenset())
-        )
+        if operation.name.startswith("SENTINEL|"):
+            return rule.NETWORK_KINDS
+        return self._kinds.get(operation.name, frozenset())
 
     def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
         return operation.name in self._with_resources
@@ -97,13 +98,15 @@ class RedisFaultSupport(FaultSupport):
         return isinstance(request, RedisRequest) and code in request.possible_errors
 
     def is_worth_exploring(self, request: ClientRequest, kind: FaultKind) -> bool:
-        # A queued command has the outcome RECEIVED.
-        if not isinstance(request, RedisRequest) or request.command is None or request.outcome not in (OK, PARTIAL):
+        if not isinstance(request, RedisRequest) or request.command is None:
+            return False
+        if request.outcome not in (OK, PARTIAL):  # A queued command has the outcome RECEIVED.
             return False
         command = request.command
-        if not (command.group in _DATA_GROUPS or command.name in _OTHER_EXPLORED or is_script(command)):
+        is_explored = command.group in _DATA_GROUPS or command.name in _OTHER_EXPLORED or is_script(command)
+        if not is_explored or _is_empty_poll(request):
             return False
-        if _is_empty_poll(request) or (kind == rule.PARTIAL and request.is_reply_empty):
+        if kind == rule.PARTIAL and request.is_reply_empty:
             return False
         return self.has_effects(request) or kind in _KINDS_FOR_READS
 
@@ -118,7 +121,9 @@ class RedisFaultSupport(FaultSupport):
     def expiry_s(self, request: ClientRequest) -> float:
         if not isinstance(request, RedisRequest) or request.writes is None or request.outcome not in (OK, PARTIAL):
             return 0.0
-        return 0.0 if request.is_conditional and request.is_reply_empty else request.writes.expiry_s
+        if request.is_conditional and request.is_reply_empty:
+            return 0.0
+        return request.writes.expiry_s
 
 
 def _kinds_of_command(command: Command, *, has_errors: bool) -> frozenset[FaultKind]:

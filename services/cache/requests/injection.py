@@ -71,9 +71,11 @@ class ConnectionFaults:
         self._resume = resume
         self._delayed_replies = _DelayedReplies(output, gate)
         self._claim: asyncio.Task[None] | None = None
+        """The task that waits until another node has numbered the current command."""
         self._is_chosen = False
         """Whether the injector has been asked for the current command's fault."""
         self._has_waited = False
+        """Whether the current command has already been postponed for its `delay` fault."""
 
     @property
     def is_delaying_replies(self) -> bool:
@@ -89,15 +91,20 @@ class ConnectionFaults:
             request = self._recorder.begin(argv)
             request.admit()
             self._is_chosen = self._has_waited = False
-        if not self._is_chosen and (claim := self._choose(request, argv)) is not None:
-            self._claim = asyncio.get_running_loop().create_task(self._await_claim(claim, self._postpone(), argv))
-            return False
+        if not self._is_chosen:
+            claim = self._choose(request, argv)
+            if claim is not None:
+                postponed = self._postpone()
+                self._claim = asyncio.get_running_loop().create_task(self._await_claim(claim, postponed, argv))
+                return False
         fault = request.fault
         if fault is None:
             return True
         if fault.kind == rule.DELAY and not self._has_waited:
             self._has_waited = True
-            fault.run_late(partial(self._end_delay, self._postpone(), argv), sum(map(len, argv)))
+            postponed = self._postpone()
+            command_bytes = sum(map(len, argv))
+            fault.run_late(partial(self._end_delay, postponed, argv), command_bytes)
             fault.is_applied = False  # Until it has run: the node may close the connection first.
         elif fault.kind == rule.DROP_REQUEST:
             self._node.requests.report_outcome(argv, CANCELLED)
@@ -144,7 +151,7 @@ class ConnectionFaults:
     # ---- postponed commands
 
     def restart(self, argv: Argv) -> "asyncio.Future[Reply]":
-        """Postpones a command briefly whose slot has arrived while it waited, so that it can get a fault."""
+        """Briefly postpones a command that has waited for its slot, so that it can get a fault when it resumes."""
         self._session.commands += 1  # The connection has already subtracted the blocked command.
         postponed = self._postpone()
         asyncio.get_running_loop().call_soon(self._resume_when_possible, postponed, argv)
@@ -248,11 +255,15 @@ class _DelayedReplies:
         self._output.gate = self
 
     def call_when_committed(self, release: Callable[[], None]) -> None:
-        self._delays[-1][1].append(release)
+        _, releases = self._delays[-1]
+        releases.append(release)
 
     def _release_due_replies(self, _: object) -> None:
-        while self._delays and self._delays[0][0].done():
-            _, releases = self._delays.popleft()
+        while self._delays:
+            timer, releases = self._delays[0]
+            if not timer.done():
+                break
+            self._delays.popleft()
             if not self._delays:
                 self._output.gate = self._gate
             for release in releases:
@@ -264,7 +275,8 @@ class _DelayedReplies:
     def cancel(self) -> None:
         self._output.gate = self._gate
         while self._delays:
-            self._delays.pop()[0].cancel()
+            timer, _ = self._delays.pop()
+            timer.cancel()
 
 
 def _is_empty(parts: list[bytes]) -> bool:

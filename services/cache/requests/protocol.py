@@ -99,6 +99,7 @@ class RedisProtocol:
             for command in iter_all_commands()
         }
         self._sentinel_operations: dict[bytes, Operation] = {}
+        """SENTINEL's operations by subcommand. The empty name stands for a missing or unknown subcommand."""
         self.activity_changes = 0
         """The number of times that the pipeline has become active or inactive."""
         pipeline.activity_observers.append(self._count_activity_change)
@@ -122,7 +123,8 @@ class RedisProtocol:
             return self._operations[command.name]
         operations = self._sentinel_operations
         if operations and argv[0].lower() == b"sentinel":
-            return operations.get(argv[1].lower() if len(argv) > 1 else b"", operations[b""])
+            subcommand = argv[1].lower() if len(argv) > 1 else b""
+            return operations.get(subcommand, operations[b""])
         return self._unknown
 
     def new_request(self, argv: Argv, connection: str) -> RedisRequest:

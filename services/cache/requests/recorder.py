@@ -62,8 +62,8 @@ class RequestRecorder:
             self._activity_changes = self._protocol.activity_changes
             # The session's queue cannot be read at EXEC instead: it omits commands once the transaction must abort.
             self._transaction = self._protocol.new_request([b"EXEC"], "")
-            for each in queued:
-                self._add_to_transaction(self._describe(each))
+            for queued_argv in queued:
+                self._add_to_transaction(self._describe(queued_argv))
         if request.operation.name == "EXEC":
             request.resources = self._transaction.resources
             request.has_more_resources = self._transaction.has_more_resources
@@ -119,8 +119,12 @@ class RequestRecorder:
         held = self._held
         held.extend((output.total_bytes, request) for request in self._answered)
         self._answered.clear()
-        while held and (lost_outcome is not None or held[0][0] <= output.total_bytes - output.held_bytes):
-            _, request = held.popleft()
+        while held:
+            reply_end, request = held[0]
+            is_sent = reply_end <= output.total_bytes - output.held_bytes
+            if lost_outcome is None and not is_sent:
+                break
+            held.popleft()
             if lost_outcome is None:
                 request.finish(request.outcome)
             else:

@@ -39,13 +39,18 @@ def codes_of_command(command: Command) -> list[str]:
     """Returns the errors that some calls of a command can get."""
     if command.name == "exec":
         return [code for code in MESSAGES if code != "NOSCRIPT"]
-    script_flags = frozenset({"no-writes"} if "readonly" in command.flags else ())
-    codes = set(_server_state_codes(command, script_flags if is_script(command) else None))
+    script_flags: Flags = None
+    if is_script(command):
+        script_flags = frozenset({"no-writes"} if "readonly" in command.flags else ())
+    codes = set(_server_state_codes(command, script_flags))
     if command.name.startswith("evalsha"):
         codes.add("NOSCRIPT")
-    if command.find_keys is not None or command.keys[0]:
+    first_key, last_key, _ = command.keys
+    has_movable_keys = command.find_keys is not None
+    if has_movable_keys or first_key:
         codes.add("CLUSTERDOWN")
-    if (command.find_keys is not None or command.keys[0] != command.keys[1]) and _can_be_split(command):
+    can_have_several_keys = has_movable_keys or first_key != last_key
+    if can_have_several_keys and _can_be_split(command):
         codes.add("TRYAGAIN")
     return [code for code in MESSAGES if code in codes]
 
@@ -54,13 +59,17 @@ def codes_of_call(session: Session, command: Command, argv: Argv) -> set[str]:
     """Returns the errors that a client's valid command can get. EXEC can get those of its queued commands."""
     calls = calls_of(session, command, argv)
     codes: set[str] = set()
-    for each, call_argv in calls:
-        flags = declared_script_flags(session, each, call_argv) if is_script(each) else None
-        codes.update(_server_state_codes(each, flags))
+    for called, call_argv in calls:
+        flags = declared_script_flags(session, called, call_argv) if is_script(called) else None
+        codes.update(_server_state_codes(called, flags))
     if command.name.startswith("evalsha") and session.queued is None:  # A queued script is looked up by EXEC.
         codes.add("NOSCRIPT")
-    if session.cluster is not None and (keys := {key for each, call_argv in calls for key in each.keys_of(call_argv)}):
-        codes = codes - _REPLICA_CODES | {"CLUSTERDOWN"}
+    if session.cluster is None:
+        return codes
+    keys = {key for called, call_argv in calls for key in called.keys_of(call_argv)}
+    if keys:
+        codes -= _REPLICA_CODES
+        codes.add("CLUSTERDOWN")
         if len(keys) > 1 and _can_be_split(command):
             codes.add("TRYAGAIN")
     return codes

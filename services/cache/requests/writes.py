@@ -32,14 +32,10 @@ _XADD_OPTION_ARITY = {
 _TIME_UNITS = {b"EX": (1000, False), b"PX": (1, False), b"EXAT": (1000, True), b"PXAT": (1, True)}
 """The milliseconds per unit of each expiration option, and whether its value is a Unix time."""
 _EXPIRY_COMMANDS = {
-    name: option
-    for option, names in {
-        b"EX": "expire hexpire setex",
-        b"PX": "pexpire hpexpire psetex",
-        b"EXAT": "expireat hexpireat",
-        b"PXAT": "pexpireat hpexpireat",
-    }.items()
-    for name in names.split()
+    **dict.fromkeys(("expire", "hexpire", "setex"), b"EX"),
+    **dict.fromkeys(("pexpire", "hpexpire", "psetex"), b"PX"),
+    **dict.fromkeys(("expireat", "hexpireat"), b"EXAT"),
+    **dict.fromkeys(("pexpireat", "hpexpireat"), b"PXAT"),
 }
 """The commands whose second argument is a time, and the option that has the same meaning."""
 _FIRST_OPTION_POSITIONS = {"set": 3, "getex": 2, "hgetex": 2, "hsetex": 2}
@@ -89,12 +85,16 @@ def _is_idempotent(name: str, argv: Argv) -> bool:
             return argv[-1] != b">"
         case "lrem":
             return argv[2] == b"0"
-        case "ltrim":  # It keeps a prefix or a suffix of a fixed length.
+        case "ltrim":  # It is idempotent if it keeps a prefix or a suffix of a fixed length.
             start, stop = argv[2:4]
-            return (start == b"0" and not stop.startswith(b"-")) or (stop == b"-1" and start[:1] in (b"-", b"0"))
-        case "zremrangebyrank":  # It removes everything but a prefix or a suffix of a fixed length.
+            keeps_prefix = start == b"0" and not stop.startswith(b"-")
+            keeps_suffix = stop == b"-1" and start[:1] in (b"-", b"0")
+            return keeps_prefix or keeps_suffix
+        case "zremrangebyrank":  # The same rule applies, but the range is the part that is removed.
             start, stop = argv[2:4]
-            return (start == b"0" and stop.startswith(b"-")) or (stop == b"-1" and not start.startswith(b"-"))
+            keeps_suffix = start == b"0" and stop.startswith(b"-")
+            keeps_prefix = stop == b"-1" and not start.startswith(b"-")
+            return keeps_prefix or keeps_suffix
         case _:
             return name not in _NOT_IDEMPOTENT
 
@@ -122,11 +122,20 @@ def _expiry_options(name: str, argv: Argv) -> Iterator[tuple[bytes, bytes]]:
     """Yields the pairs of words of a call that can be an expiration option and its value."""
     if name in _EXPIRY_COMMANDS:
         yield _EXPIRY_COMMANDS[name], argv[2]
-    elif name == "restore":
-        yield b"PXAT" if any(word.upper() == b"ABSTTL" for word in argv[4:]) else b"PX", argv[2]
-    elif name in _FIRST_OPTION_POSITIONS or (name == "msetex" and is_integer(argv[1])):
-        first = _FIRST_OPTION_POSITIONS.get(name) or 2 + 2 * int(argv[1])
-        for word, value in zip(argv[first : first + _OPTIONS_MAX], argv[first + 1 :], strict=False):
-            if word.upper() == b"FIELDS":
-                return
-            yield word.upper(), value
+        return
+    if name == "restore":
+        is_absolute = any(word.upper() == b"ABSTTL" for word in argv[4:])
+        option = b"PXAT" if is_absolute else b"PX"
+        yield option, argv[2]
+        return
+    if name in _FIRST_OPTION_POSITIONS:
+        first = _FIRST_OPTION_POSITIONS[name]
+    elif name == "msetex" and is_integer(argv[1]):
+        pair_count = int(argv[1])
+        first = 2 + 2 * pair_count
+    else:
+        return
+    for word, value in zip(argv[first : first + _OPTIONS_MAX], argv[first + 1 :], strict=False):
+        if word.upper() == b"FIELDS":
+            return
+        yield word.upper(), value

@@ -32,7 +32,9 @@ class ScriptWorker(greenlet):
     def __init__(self) -> None:
         super().__init__(self._run_commands)
         self.command: tuple[Handler, Session, Argv] | None = None
+        """The command that the next `resume` starts. It is None once the command has started."""
         self.reply: Reply | BlockOnKeys | Exception = None
+        """The result of the command that has just ended, until `resume` takes it."""
 
     def resume(self) -> "Reply | BlockOnKeys | Interpreter":
         """Resumes the command. Returns its reply, or the interpreter of its script if the script yields.
@@ -48,8 +50,8 @@ class ScriptWorker(greenlet):
         return reply
 
     def _run_commands(self) -> None:
-        outside = self.parent
-        assert outside is not None
+        event_loop = self.parent
+        assert event_loop is not None
         while self.command is not None:
             run, session, argv = self.command
             self.command = None
@@ -58,7 +60,7 @@ class ScriptWorker(greenlet):
             except Exception as error:  # noqa: BLE001  # `resume` raises it.
                 self.reply = error
             del run, session, argv
-            outside.switch(None)
+            event_loop.switch(None)
 
 
 _workers: "WeakKeyDictionary[object, ScriptWorker]" = WeakKeyDictionary()
@@ -74,8 +76,10 @@ def may_run_long(run: Handler) -> Handler:
         memory = session.keyspace.memory
         if memory is not None and session.may_wait and node.is_primary:
             memory.evict_if_full()  # No key is evicted during the script or transaction.
-        if queued is not None and _SCRIPT_COMMANDS.isdisjoint([each[0].upper() for each in queued]):
-            return run(session, argv)
+        if queued is not None:
+            queued_names = [queued_argv[0].upper() for queued_argv in queued]
+            if _SCRIPT_COMMANDS.isdisjoint(queued_names):
+                return run(session, argv)
         if getcurrent().parent is not None:  # Inside a transaction, which already runs in the worker.
             return run(session, argv)
         worker = _workers.get(node)
@@ -102,7 +106,9 @@ class BusyScript:
         self._now_ms = session.keyspace.now_ms
         """The keyspace time in milliseconds, which is frozen while the script runs."""
         self._cpu_s = 0.0
-        self._may_wait, session.may_wait = session.may_wait, True  # The client of a transaction waits for it, too.
+        self._may_wait = session.may_wait
+        """The session's `may_wait`, which is restored whenever the command resumes."""
+        session.may_wait = True  # The client of a transaction waits for it, too.
         session.node.guard.set_admission_filter(self._reject_while_busy)
         asyncio.get_running_loop().call_soon(self._resume)
 
@@ -171,7 +177,8 @@ class BusyScript:
         return f"BUSY Redis is busy running a script. You can only call {self._script.kind} KILL or SHUTDOWN NOSAVE."
 
     def _reject_while_busy(self, session: Session, command: Command, _: Argv) -> None:
-        if "allow_busy" in command.flags or session.user is None or getcurrent() is self._worker:
+        is_script_call = getcurrent() is self._worker
+        if "allow_busy" in command.flags or session.user is None or is_script_call:
             return
         session.keyspace.statistics.usages[command.name].rejected += 1
         if command.name == "exec" and session.queued is not None:

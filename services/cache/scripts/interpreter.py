@@ -120,16 +120,25 @@ class Interpreter:
             raise self._reset_after_error(error) from None
         if type(functions) is bytes:
             raise CommandError(decode_lossless_utf8(functions))
-        return [(each[1], each[2], each[3] or None, each[4].split()) for each in functions.values()]
+        registered = []
+        for function in functions.values():  # Each is a Lua array, whose indexes start at 1.
+            name = function[1]
+            callback = function[2]
+            description = function[3] or None
+            flags = function[4].split()
+            registered.append((name, callback, description, flags))
+        return registered
 
     def run(self, invocation: Invocation, code: Any, keys: list[bytes], arguments: list[bytes], protocol: int) -> Reply:
         """Runs a compiled script or a function's callback for a client that speaks `protocol`. Raises CommandError."""
         self._require_memory(estimate_bytes(keys + arguments))
-        limit_s = invocation.session.node.settings.get_int("busy-reply-threshold") / 1000 or None
+        threshold_ms = invocation.session.node.settings.get_int("busy-reply-threshold")
+        limit_s = threshold_ms / 1000 if threshold_ms else None
+        is_function = self.kind == "FUNCTION"
         table = self._lua.table_from
         self._invocation = invocation
         try:
-            outcome, value, *details = self._run(code, table(keys), table(arguments), self.kind == "FUNCTION", limit_s)
+            outcome, value, *details = self._run(code, table(keys), table(arguments), is_function, limit_s)
         except LuaError as error:
             invocation.roll_back()
             raise self._reset_after_error(error) from None
@@ -138,9 +147,10 @@ class Interpreter:
         if outcome != b"reply":
             if outcome == b"aborted":
                 invocation.roll_back()
-            message = value.partition(b"\0")[0]
-            failure = CommandError(decode_lossless_utf8(b"%b script: %b%b" % (message, invocation.name, details[0])))
-            failure.is_counted = details[1]
+            message, _, _ = value.partition(b"\0")
+            location, is_counted = details[:2]
+            failure = CommandError(decode_lossless_utf8(b"%b script: %b%b" % (message, invocation.name, location)))
+            failure.is_counted = is_counted
             raise failure
         if value is None or type(value) is bytes or type(value) is int:
             return value
@@ -183,7 +193,9 @@ class Interpreter:
             invocation.abort_reason = f"{ABORTED}: it needs too much memory".encode()
         if invocation.abort_reason is not None:
             return None, invocation.abort_reason
-        return reply if type(reply) is bytes else to_lua(reply, invocation.session.protocol, self._lua.table_from)
+        if type(reply) is bytes:
+            return reply
+        return to_lua(reply, invocation.session.protocol, self._lua.table_from)
 
     def _is_allowed(self, *arguments: Any) -> bool | None:
         session = self.invocation.session

@@ -49,11 +49,13 @@ class Invocation:
         self._caller = caller
         self._is_read_only = is_read_only or (flags is not None and "no-writes" in flags)
         self._denies_oom = is_out_of_memory and flags is None
+        """Whether commands that may use more memory fail. The script's first write command ends this."""
         self._slots: set[int] | None = None
         """The hash slots that the script has used, or None if it may use keys in several slots."""
         if caller.is_in_cluster_mode and flags is not None and "allow-cross-slot-keys" not in flags:
             self._slots = {slot_of(key) for key in keys}
         self._undo: UndoLog | None = None
+        """The undo log, or None until the script calls a command that has effects."""
         self._written_bytes = 0
 
     @property
@@ -83,16 +85,21 @@ class Invocation:
             if self._written_bytes > COMMAND_BYTES_MAX:
                 self.abort_reason = f"{ABORTED}: {TOO_LONG}".encode()
                 return None
-            self._denies_oom &= "write" not in command.flags
+            if "write" in command.flags:
+                self._denies_oom = False
             self._undo = self._undo or UndoLog(session)
             self._undo.save_keys(command, argv)
         self._caller.commands += 1
         reply = guard.execute(session, command, argv)
-        if (request := self._caller.request) is not None and request.writes is not None:
+        request = self._caller.request
+        if request is not None and request.writes is not None:
             request.writes.add_executed(command, argv, reply, session.keyspace.now_ms)
         session.node.keyspace.statistics.usages[command.name].request_offset -= 1
-        if command.has_effects and (rewrites := session.keyspace.rewrites):
-            self._written_bytes += max(0, sum([sum(map(len, each)) for each in rewrites]) - sum(map(len, argv)))
+        if command.has_effects and session.keyspace.rewrites:
+            # The command is replicated in a rewritten form, which can be longer than the arguments counted above.
+            rewritten_bytes = sum([sum(map(len, rewrite)) for rewrite in session.keyspace.rewrites])
+            argv_bytes = sum(map(len, argv))
+            self._written_bytes += max(0, rewritten_bytes - argv_bytes)
         return reply  # type: ignore[return-value]  # The session never blocks.
 
     def _check_allowed(self, command: Command, argv: Argv) -> None:

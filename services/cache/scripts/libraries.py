@@ -50,11 +50,12 @@ class Libraries:
     def load(self, code: bytes, *, replaces: bool, quote: str = "'", is_stored: bool = False) -> bytes:
         """Loads a Redis function library from `code`, and returns its name. Raises CommandError."""
         name, text = _parse_library_header(code)
-        before = self.by_name.get(name)
-        if before is not None and not replaces:
+        replaced = self.by_name.get(name)
+        if replaced is not None and not replaces:
             raise CommandError(f"ERR Library {quote}{name.decode()}{quote} already exists")
         try:
-            functions = [Function(*each) for each in self.interpreter.register_library(text, is_stored=is_stored)]
+            registered = self.interpreter.register_library(text, is_stored=is_stored)
+            functions = [Function(*fields) for fields in registered]
             if not functions:
                 raise CommandError("ERR No functions registered")
         except CommandError as error:
@@ -68,16 +69,16 @@ class Libraries:
         names = {function.name.lower() for function in functions}
         if len(names) < len(functions):
             raise CommandError("ERR Error registering functions: ERR Function already exists in the library")
-        own = {function.name.lower() for function in before.functions} if before is not None else set()
-        known = self.functions.keys() - own
+        replaced_names = {function.name.lower() for function in replaced.functions} if replaced is not None else set()
+        taken_names = self.functions.keys() - replaced_names
         for function in functions:
             if _NAME.fullmatch(function.name) is None:
                 raise CommandError(f"ERR Error registering functions: ERR {_BAD_NAME}")
-            if function.name.lower() in known:
+            if function.name.lower() in taken_names:
                 raise CommandError(f"ERR Function {function.name.decode()} already exists")
             if any(flag.decode("latin-1") not in FLAGS for flag in function.flags):
                 raise CommandError("ERR Error registering functions: ERR unknown flag given")
-        if before is not None:
+        if replaced is not None:
             self.delete(name)
         self.by_name[name] = Library(name, code, functions)
         self.functions |= {function.name.lower(): function for function in functions}
@@ -94,10 +95,13 @@ class Libraries:
 
 def _parse_library_header(code: bytes) -> tuple[bytes, bytes]:
     """Returns the name from a shebang line such as `#!lua name=mine`, and the code. Raises CommandError."""
-    first, end, rest = code.partition(b"\n")
-    if not first.startswith(b"#!") or not end:
+    shebang, newline, rest = code.partition(b"\n")
+    if not shebang.startswith(b"#!") or not newline:
         raise CommandError("ERR Missing library metadata")
-    engine, *options = first[2:].split() if first[2:3] != b" " else [b""]
+    metadata = shebang.removeprefix(b"#!")
+    # A space after `#!` means that the engine's name is empty.
+    words = [b""] if metadata.startswith(b" ") else metadata.split()
+    engine, *options = words
     if engine.lower() != b"lua":
         raise CommandError(f"ERR Engine '{engine.decode('utf-8', 'surrogateescape')}' not found")
     name = None
@@ -111,4 +115,4 @@ def _parse_library_header(code: bytes) -> tuple[bytes, bytes]:
         raise CommandError("ERR Library name was not given")
     if _NAME.fullmatch(name) is None:
         raise CommandError(f"ERR {_BAD_NAME}")
-    return name, end + rest
+    return name, newline + rest  # The newline preserves the line numbers.

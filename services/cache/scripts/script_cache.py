@@ -25,6 +25,7 @@ class _LruScripts:
 
     def __init__(self) -> None:
         self.entries: OrderedDict[bytes, tuple[Any, int]] = OrderedDict()
+        """The value and the script size of each entry, least recently used first."""
         self._bytes = 0
 
     def get(self, digest: bytes) -> Any:
@@ -32,17 +33,23 @@ class _LruScripts:
         if digest not in self.entries:
             return None
         self.entries.move_to_end(digest)
-        return self.entries[digest][0]
+        value, _ = self.entries[digest]
+        return value
 
     def put(self, digest: bytes, value: Any, size: int) -> None:
         self.remove(digest)
-        while self.entries and (len(self.entries) >= EVICTABLE_SCRIPTS_MAX or self._bytes + size > EVICTABLE_BYTES_MAX):
-            self.remove(next(iter(self.entries)))
+        while self.entries:
+            has_room = len(self.entries) < EVICTABLE_SCRIPTS_MAX and self._bytes + size <= EVICTABLE_BYTES_MAX
+            if has_room:
+                break
+            least_recent = next(iter(self.entries))
+            self.remove(least_recent)
         self.entries[digest] = value, size
         self._bytes += size
 
     def remove(self, digest: bytes) -> None:
-        self._bytes -= self.entries.pop(digest, (None, 0))[1]
+        _, size = self.entries.pop(digest, (None, 0))
+        self._bytes -= size
 
 
 class ScriptCache:

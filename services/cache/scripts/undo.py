@@ -24,6 +24,7 @@ class UndoLog:
         effects = session.keyspace.effects
         self._effects_before = 0 if effects is None else len(effects)
         self._before: dict[DbKey, tuple[object, int | None]] = {}
+        """The value (None if the key did not exist) and the deadline of each key before its first change."""
         self.is_possible = True
 
     def save_keys(self, command: Command, argv: Argv) -> None:
@@ -49,7 +50,7 @@ class UndoLog:
             return
         memory = keyspace.memory
         keys = [key for _, key in self._before]
-        weight = memory.size_of_keys(keys) if memory is not None else 0
+        size_before = memory.size_of_keys(keys) if memory is not None else 0
         for (number, key), (value, deadline_ms) in self._before.items():
             database = keyspace.databases[number]
             database.remove(key)
@@ -58,7 +59,7 @@ class UndoLog:
             if deadline_ms is not None:
                 database.deadlines.set(key, deadline_ms)
         if memory is not None:
-            memory.used += memory.size_of_keys(keys) - weight
+            memory.used += memory.size_of_keys(keys) - size_before
         if keyspace.effects is not None:
             effects = keyspace.effects[self._effects_before :]
             keyspace.effects[self._effects_before :] = [effect for effect in effects if self._is_expiration(effect)]
@@ -67,4 +68,8 @@ class UndoLog:
         """Returns whether an effect removes a key that is still gone after the rollback, because it has expired."""
         number, argv = effect
         database = self._session.keyspace.databases[number]
-        return argv[0] == b"PEXPIREAT" and argv[2] == b"0" and argv[1] not in database.bucket_of(argv[1])
+        is_expiration = argv[0] == b"PEXPIREAT" and argv[2] == b"0"
+        if not is_expiration:
+            return False
+        key = argv[1]
+        return key not in database.bucket_of(key)

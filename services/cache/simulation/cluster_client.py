@@ -16,7 +16,7 @@ class ClusterClient:
 
     def __init__(self, runtime: Runtime, address: str) -> None:
         self._runtime = runtime
-        self._first = address
+        self._seed_address = address
         self._clients: dict[str, Client] = {}
         self._slot_addresses: dict[int, str] = {}
 
@@ -35,17 +35,20 @@ class ClusterClient:
 
     async def execute(self, *commands: "Sequence[str | int]", within_s: float = 10.0) -> Reply:
         """Pipelines commands and returns the last reply. Raises NoReply."""
-        slot = next((slot_of(str(command[1]).encode()) for command in commands if len(command) > 1), 0)
+        keys = [str(command[1]).encode() for command in commands if len(command) > 1]
+        slot = slot_of(keys[0]) if keys else 0
         for _ in range(REDIRECTS_MAX):
             try:
-                client = await self._get_or_connect(self._slot_addresses.get(slot, self._first))
+                client = await self._get_or_connect(self._slot_addresses.get(slot, self._seed_address))
             except OSError as error:
                 raise NoReply(str(error)) from error
             replies = await client.execute_all(*commands, within_s=within_s)
-            moved = next((str(each) for each in replies if isinstance(each, Exception) and "MOVED" in str(each)), None)
-            if moved is None:
+            errors = [str(reply) for reply in replies if isinstance(reply, Exception)]
+            redirects = [error for error in errors if "MOVED" in error]
+            if not redirects:
                 return replies[-1]
-            self._slot_addresses[slot] = moved.split()[2]
+            address = redirects[0].split()[2]  # The format is `MOVED slot host:port`.
+            self._slot_addresses[slot] = address
         raise NoReply("too many MOVED redirects")
 
     def close(self) -> None:

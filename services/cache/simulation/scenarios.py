@@ -53,6 +53,7 @@ WRITE_TIMEOUT_S = 30.0
 CONNECT_TIMEOUT_S = 2.0
 """The connect timeout in seconds. It is needed because a node without power does not refuse connections."""
 POLL_INTERVAL_S = 0.2
+COMPARISON_ATTEMPTS_MAX = 50
 ROLES = ("leader", "follower")
 LIMITS = SimLimits(virtual_s_max=400.0)
 SMALL_LIMITS_FRACTION = 0.5
@@ -126,10 +127,11 @@ class CacheCluster(SimCluster):
             await self.world.host("visitor").boot(write)
 
     async def _all_nodes_have_role(self) -> bool:
-        roles = [
-            self.services[host.name].role() for host in self.members if host.process and host.name in self.services
-        ]
-        return len(roles) == len(self.members) and all(role in ROLES and leader for role, leader in roles)
+        running = [host for host in self.members if host.process and host.name in self.services]
+        roles = [self.services[host.name].role() for host in running]
+        if len(running) < len(self.members):
+            return False
+        return all(role in ROLES and leader for role, leader in roles)
 
     async def leader(self) -> SimHost | None:
         for name, service in self.services.items():
@@ -145,11 +147,11 @@ class CacheCluster(SimCluster):
         """Describes a key that differs between two nodes, or returns an empty string."""
         contents = [dict(_iter_keyspace(service.state)) for service in self.services.values()]
         for other in contents[1:]:
-            for place in contents[0].keys() | other.keys():
-                one = contents[0].get(place)
-                another = other.get(place)
+            for db_key in contents[0].keys() | other.keys():
+                one = contents[0].get(db_key)
+                another = other.get(db_key)
                 if one != another:
-                    return f"{place}: {one} and {another}"
+                    return f"{db_key}: {one} and {another}"
         return ""
 
 
@@ -171,33 +173,27 @@ async def run_scenario(
     cluster = CacheCluster(world, settings)
     recorder = histories.new_recorder("lists", "list-append")
     source = world.random_stream("workload")
-    workload = (
-        PartitionMergeWorkload(recorder, source, lambda: world.virtual_s)
-        if settings is MERGING
-        else CacheWorkload(recorder, source)
-    )
+    workload: CacheWorkload
+    if settings is MERGING:
+        workload = PartitionMergeWorkload(recorder, source, lambda: world.virtual_s)
+    else:
+        workload = CacheWorkload(recorder, source)
     stopping = asyncio.Event()
     cluster.boot_all()
     if settings is DELEGATING:
         await world.host("prober").boot(partial(probe_stale_read, cluster, cluster.services))
-    clients = [
-        host.boot(partial(run_client, workload=workload, nodes=cluster.addresses, who=host.name, stopping=stopping))
-        for host in cluster.clients[: 1 if settings is DELEGATING else None]
-    ]
-    clients += [
-        host.boot(
-            partial(
-                run_client,
-                workload=workload,
-                nodes=[cluster.address(member.name, "cluster") for member in cluster.members],
-                who=host.name,
-                stopping=stopping,
-                connect=ClusterClient.connect,
-                only_reads=host is cluster.clients[-1],
-            )
-        )
-        for host in cluster.clients[len(clients) :]
-    ]
+    # With delegation, all clients but the first use cluster mode, and the last one only reads.
+    standalone_count = 1 if settings is DELEGATING else len(cluster.clients)
+    clients = []
+    for number, host in enumerate(cluster.clients):
+        client = partial(run_client, workload=workload, who=host.name, stopping=stopping)
+        if number < standalone_count:
+            client = partial(client, nodes=cluster.addresses)
+        else:
+            nodes = [cluster.address(member.name, "cluster") for member in cluster.members]
+            only_reads = host is cluster.clients[-1]
+            client = partial(client, nodes=nodes, connect=ClusterClient.connect, only_reads=only_reads)
+        clients.append(host.boot(client))
     await plan(cluster)
     cluster.heal()
     stopping.set()
@@ -237,7 +233,7 @@ async def _check_convergence(
         await asyncio.gather(*clients)
         await cluster.wait_until_all_active()  # A node that knows no primary yet may start serving stale values alone.
         await auditor.boot(audit)
-    for _ in range(50):
+    for _ in range(COMPARISON_ATTEMPTS_MAX):
         if not cluster.describe_divergence():
             break
         await asyncio.sleep(POLL_INTERVAL_S)
@@ -269,7 +265,8 @@ def _make_scenario(
     options: SwarmOptions | None = None,
 ) -> ScenarioConfig:
     async def run(world: World, histories: HistoryCollection) -> None:
-        with _lower_size_limits() if world.random_stream("limits").random() < SMALL_LIMITS_FRACTION else nullcontext():
+        has_small_limits = world.random_stream("limits").random() < SMALL_LIMITS_FRACTION
+        with _lower_size_limits() if has_small_limits else nullcontext():
             await run_scenario(world, histories, plan, settings)
 
     return ScenarioConfig(run, limits=LIMITS, safeguards=safeguards, options=options)

@@ -25,7 +25,11 @@ async def probe_stale_read(cluster: SimCluster, services: Mapping[str, CacheServ
     """Checks for stale reads from a shard delegate. Requires an idle cluster. Raises InvariantViolation."""
 
     def node_in(role: Role) -> str:
-        return next((name for name, each in services.items() if each.state.roles.role is role), "")
+        """Returns the name of a node that has the role, or an empty string."""
+        for name, service in services.items():
+            if service.state.roles.role is role:
+                return name
+        return ""
 
     with suppress(OSError, NoReply), ExitStack() as cleanup:
 
@@ -35,12 +39,14 @@ async def probe_stale_read(cluster: SimCluster, services: Mapping[str, CacheServ
         async with asyncio.timeout(PROBE_S_MAX):
             while not (primary := node_in(Role.PRIMARY)):  # noqa: ASYNC110  # A role change has no event.
                 await asyncio.sleep(POLL_INTERVAL_S)
+            # Commands in cluster mode make the primary delegate shards.
             load = await connect(cluster.address(primary, "cluster"))
             while not (delegate := node_in(Role.DELEGATE)):
                 await load.execute(("PING",))
                 await asyncio.sleep(POLL_INTERVAL_S)
             served = services[delegate].replication.shards.served_shards
-            key = next(key for key in (b"probe-%d" % number for number in count()) if served[shard_of(key)])
+            candidate_keys = (b"probe-%d" % number for number in count())
+            key = next(key for key in candidate_keys if served[shard_of(key)])
             reader = await connect(cluster.address(delegate, "cluster"))
             writer = await connect(cluster.address(primary))
             if await reader.execute(("SET", key, "old")) != b"OK":
@@ -48,6 +54,8 @@ async def probe_stale_read(cluster: SimCluster, services: Mapping[str, CacheServ
             for other in sorted(services.keys() - {delegate}):
                 cluster.world.net.cut(delegate, other)
                 cleanup.callback(cluster.world.net.heal_link, delegate, other)
-            is_overwritten = await writer.execute(("SET", key, "new")) == b"OK"
-            if is_overwritten and await reader.execute(("GET", key), within_s=1.0) == b"old":
+            if await writer.execute(("SET", key, "new")) != b"OK":
+                return
+            value = await reader.execute(("GET", key), within_s=1.0)
+            if value == b"old":
                 raise InvariantViolation("registers", f"{delegate} served a value that {primary} had overwritten")

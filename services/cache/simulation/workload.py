@@ -58,7 +58,7 @@ class CacheWorkload:
 
     async def run_random_operation(self, client: AnyClient, who: str) -> None:
         """Runs one random operation. Raises NoReply."""
-        work = (
+        operations = (
             self._increment,
             self._push_job,
             self._pop_job,
@@ -67,7 +67,8 @@ class CacheWorkload:
             self._lock_and_unlock,
             *[self._run_random_transaction] * 3,
         )
-        await self._source.choice(work)(client, who)
+        operation = self._source.choice(operations)
+        await operation(client, who)
 
     async def _execute_or_raise(self, client: AnyClient, *argv: str | int) -> Reply:
         """Returns a command's reply. Raises NoReply also for an error reply, so that the client switches nodes."""
@@ -88,7 +89,8 @@ class CacheWorkload:
 
     async def _push_job(self, client: AnyClient, _: str) -> None:
         job = next(self._numbers)
-        if isinstance(await client.execute(("RPUSH", self._jobs, job)), int):
+        length = await client.execute(("RPUSH", self._jobs, job))
+        if isinstance(length, int):
             self.pushed_jobs.add(job)
 
     async def _pop_job(self, client: AnyClient, _: str) -> None:
@@ -98,7 +100,8 @@ class CacheWorkload:
             self.unknown_pops += 1
             raise
         if isinstance(answer, list):
-            self.popped_jobs[int(answer[1])] += 1  # type: ignore[arg-type]
+            _key, job = answer
+            self.popped_jobs[int(job)] += 1  # type: ignore[arg-type]
 
     async def _add_member(self, client: AnyClient, _: str) -> None:
         member = next(self._numbers)
@@ -117,14 +120,17 @@ class CacheWorkload:
         lock = self._locks[-1]
         token = next(self._numbers)
         try:
-            if await self._execute_or_raise(client, "SET", lock, token, "NX") is None:
+            acquired = await self._execute_or_raise(client, "SET", lock, token, "NX")
+            if acquired is None:
                 return
-            if (other := self._holders.setdefault(lock, token)) != token:
-                self._lock_faults.append(f"{other} and {token} hold {lock} at once")
+            holder = self._holders.setdefault(lock, token)
+            if holder != token:
+                self._lock_faults.append(f"{holder} and {token} hold {lock} at once")
             await asyncio.sleep(LOCK_HOLD_S)
             self._holders.pop(lock, None)
-            if (found := await self._execute_or_raise(client, "GETDEL", lock)) != b"%d" % token:
-                self._lock_faults.append(f"{token} holds {lock}, which has {found!r}")
+            stored_token = await self._execute_or_raise(client, "GETDEL", lock)
+            if stored_token != b"%d" % token:
+                self._lock_faults.append(f"{token} holds {lock}, which has {stored_token!r}")
         except NoReply:
             self._locks.append(f"{self._prefix}lock-{token}")
             raise
@@ -134,9 +140,8 @@ class CacheWorkload:
         await self._run_transaction(client, who, [["r", self._lists[0], None]])
 
     async def _run_random_transaction(self, client: AnyClient, who: str) -> None:
-        await self._run_transaction(
-            client, who, self._random_list_operations(1 if isinstance(client, ClusterClient) else LISTS)
-        )
+        lists_max = 1 if isinstance(client, ClusterClient) else LISTS  # In cluster mode, keys must share a slot.
+        await self._run_transaction(client, who, self._random_list_operations(lists_max))
 
     async def _run_transaction(self, client: AnyClient, who: str, steps: list[Json]) -> None:
         invocation = self._recorder.invoke(who, "txn", None, steps)
@@ -154,7 +159,8 @@ class CacheWorkload:
 
     def _random_list_operations(self, lists_max: int) -> list[Json]:
         steps: list[Json] = []
-        for index in self._source.sample(range(LISTS), self._source.randint(1, lists_max)):
+        list_count = self._source.randint(1, lists_max)
+        for index in self._source.sample(range(LISTS), list_count):
             name = self._lists[index]
             if self._source.random() < 0.5:
                 steps.append(["r", name, None])
@@ -171,7 +177,8 @@ class CacheWorkload:
         twice = [answer for answer, count in Counter(self.incr_results).items() if count > 1]
         if twice:
             raise GuaranteeViolation(f"INCR returned a value twice: {sorted(twice)[:5]}")
-        return f"{await self.audit_partition_invariants(client)}, {self._appended.total()} elements"
+        summary = await self.audit_partition_invariants(client)
+        return f"{summary}, {self._appended.total()} elements"
 
     async def audit_partition_invariants(self, client: AnyClient) -> str:
         """Checks the invariants that also hold when nodes serve without a majority."""
@@ -179,13 +186,17 @@ class CacheWorkload:
             raise InvariantViolation("lock", self._lock_faults[0])
         total = await self._check_counter(client)
         await self._check_jobs_exactly_once(client)
-        return f"{total} increments, {len(self.pushed_jobs)} jobs, {await self._check_set_members(client)} members"
+        job_count = len(self.pushed_jobs)
+        member_count = await self._check_set_members(client)
+        return f"{total} increments, {job_count} jobs, {member_count} members"
 
     async def _check_set_members(self, client: AnyClient) -> int:
         reply = await self._execute_or_raise(client, "SMEMBERS", self._members)
         members = {int(member) for member in reply}  # type: ignore[arg-type, union-attr]
-        lost = {member for member, is_sure in self._added.items() if is_sure} - self._removed.keys() - members
-        returned = {member for member, is_sure in self._removed.items() if is_sure} & members
+        added = {member for member, is_acknowledged in self._added.items() if is_acknowledged}
+        removed = {member for member, is_acknowledged in self._removed.items() if is_acknowledged}
+        lost = added - self._removed.keys() - members
+        returned = removed & members
         if lost or returned:
             raise InvariantViolation("members", f"{sorted(lost)[:5]} are lost, {sorted(returned)[:5]} have returned")
         return len(members)
@@ -202,8 +213,10 @@ class CacheWorkload:
 
     async def _check_jobs_exactly_once(self, client: AnyClient) -> None:
         """Checks that each job is queued or was popped, exactly once. Raises InvariantViolation, NoReply."""
-        left = await client.execute(("LRANGE", self._jobs, 0, -1))
-        jobs = self.popped_jobs + Counter(int(job) for job in left) if isinstance(left, list) else self.popped_jobs  # type: ignore[arg-type]
+        queued = await client.execute(("LRANGE", self._jobs, 0, -1))
+        jobs = self.popped_jobs
+        if isinstance(queued, list):
+            jobs = self.popped_jobs + Counter(int(job) for job in queued)  # type: ignore[arg-type]
         doubled = [job for job, count in jobs.items() if count > 1]
         if doubled:
             raise InvariantViolation("queue", f"jobs are duplicated: {sorted(doubled)[:5]}")
@@ -217,7 +230,8 @@ class CacheWorkload:
     def read_commands(self) -> list[tuple[str | int, ...]]:
         """Returns read-only commands that fetch the contents of all keys."""
         lists = [("LRANGE", name, 0, -1) for name in (self._jobs, *self._appended)]
-        return [*(("GET", name) for name in (self._counter, *self._locks)), ("SORT_RO", self._members), *lists]
+        strings = [("GET", name) for name in (self._counter, *self._locks)]
+        return [*strings, ("SORT_RO", self._members), *lists]
 
     async def read_lists(self, client: AnyClient) -> None:
         for name in self._appended:
@@ -239,10 +253,11 @@ def _step_to_command(step: Json) -> tuple[str | int, ...]:
 
 def _fill_in_read_result(step: Json, answer: object) -> Json:
     assert isinstance(step, list)
-    if step[0] != "r":
+    kind, name, _ = step
+    if kind != "r":
         return step
     assert isinstance(answer, list)
-    return ["r", step[1], [int(element) for element in answer]]
+    return ["r", name, [int(element) for element in answer]]
 
 
 async def run_client(
@@ -256,14 +271,15 @@ async def run_client(
     only_reads: bool = False,
 ) -> None:
     """Runs one client until `stopping` is set, reconnecting to a random node when its connection fails."""
-    number = 0
+    connection_number = 0
     while not stopping.is_set():
-        number += 1
+        connection_number += 1
         try:
-            with closing(await connect(runtime, nodes[runtime.random.integer(0, len(nodes))])) as client:
+            node = nodes[runtime.random.integer(0, len(nodes))]
+            with closing(await connect(runtime, node)) as client:
                 while not stopping.is_set():
                     operation = workload.read_first_list_key if only_reads else workload.run_random_operation
-                    await operation(client, f"{who}.{number}")
+                    await operation(client, f"{who}.{connection_number}")
                     await asyncio.sleep(runtime.random.random() * 0.2)
         except (OSError, NoReply):
             await asyncio.sleep(0.1)

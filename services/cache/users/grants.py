@@ -16,6 +16,7 @@ _WRITE_FLAGS = frozenset({"insert", "update", "delete"})
 _IMPLIED_ACTIONS = {"xclaim": "read", "xautoclaim": "read", "xreadgroup": "write"}
 """The actions that commands perform although Redis does not require them. Only their denials apply."""
 _ALL_NAMES = b"", b""
+"""The unbounded range of names."""
 
 
 class Access(Enum):
@@ -67,14 +68,17 @@ def _denied_access(policy: Policy) -> set[Access]:
         Access.READ_ALL_KEYS: policy.denies("read", _ALL_NAMES, "key"),
         Access.WRITE_ALL_KEYS: policy.denies("write", _ALL_NAMES, "key"),
         Access.READ_ALL_CHANNELS: policy.denies("read", _ALL_NAMES, "channel"),
-        # A denial with a name concerns keys and channels, not administration.
-        Access.ADMIN: any(
-            {"admin", ALL} & {*each.actions}
-            for each in policy.grants
-            if each.deny and each.kind in ("", "command") and (each.start, each.end) == _ALL_NAMES
-        ),
+        Access.ADMIN: any(map(_denies_administration, policy.grants)),
     }
     return {access for access, applies in is_denied.items() if applies}
+
+
+def _denies_administration(grant: Grant) -> bool:
+    if not grant.deny or grant.kind not in ("", "command"):
+        return False
+    if (grant.start, grant.end) != _ALL_NAMES:  # A denial with a name concerns keys and channels, not administration.
+        return False
+    return "admin" in grant.actions or ALL in grant.actions
 
 
 class GrantSelector(AclSelector):
@@ -83,7 +87,8 @@ class GrantSelector(AclSelector):
     def __init__(self, policy: Policy) -> None:
         super().__init__()
         self._policy = policy
-        self._reads_all, self._writes_all = (policy.allows(action, None, "key") for action in ("read", "write"))
+        self._reads_all = policy.allows("read", None, "key")
+        self._writes_all = policy.allows("write", None, "key")
         self._read_prefixes = self._find_prefixes("read")
         self._read_write_prefixes = self._find_prefixes("read", "write")
         held = {
@@ -95,22 +100,7 @@ class GrantSelector(AclSelector):
             Access.ADMIN: policy.allows("admin", None, "command"),
             None: False,
         }
-        # Grants without a kind name keys and channels, so they must not match command names.
-        by_name = [grant for grant in policy.grants if grant.kind == "command"]
-        allowed = Policy(grant for grant in by_name if not grant.deny)
-        denied = Policy(Grant(each.service, each.actions, each.start, each.end) for each in by_name if each.deny)
-        commands = list(iter_all_commands())
-        denied_access = _denied_access(policy)
-        for command in commands:
-            names = {command.name, command.name.partition("|")[0]} if by_name else set()
-            access = required_access(command)
-            # The code of functions is not a key, so a denial of keys does not hide it.
-            is_code = access is Access.READ_ALL_KEYS and command.name.startswith("function|")
-            is_grantable = is_code or access not in denied_access
-            is_held = held[access] or (is_grantable and any(allowed.allows("execute", n, "command") for n in names))
-            if is_held and not any(denied.allows("execute", name) for name in names):
-                self._allowed.add(command.name)
-        self.allows_all = len(self._allowed) == len(commands)
+        self._allow_commands(held)
         key_access = ""
         if self._reads_all:
             key_access += "R"
@@ -120,6 +110,28 @@ class GrantSelector(AclSelector):
         if held[Access.READ_ALL_CHANNELS] and policy.allows("write", None, "channel"):
             self.channels = {b"*": None}
 
+    def _allow_commands(self, held: dict[Access | None, bool]) -> None:
+        """Allows the commands whose access is `held` or that are granted by name, unless they are denied by name."""
+        # Grants without a kind name keys and channels, so they must not match command names.
+        by_name = [grant for grant in self._policy.grants if grant.kind == "command"]
+        allowed = Policy(grant for grant in by_name if not grant.deny)
+        # The denials become grants, so `denied.allows` returns whether a name is denied.
+        denied = Policy(Grant(grant.service, grant.actions, grant.start, grant.end) for grant in by_name if grant.deny)
+        commands = list(iter_all_commands())
+        denied_access = _denied_access(self._policy)
+        for command in commands:
+            names = {command.name, command.name.partition("|")[0]} if by_name else set()
+            access = required_access(command)
+            # The code of functions is not a key, so a denial of keys does not hide it.
+            is_code = access is Access.READ_ALL_KEYS and command.name.startswith("function|")
+            is_grantable = is_code or access not in denied_access
+            is_held = held[access]
+            if not is_held and is_grantable:
+                is_held = any(allowed.allows("execute", name, "command") for name in names)
+            if is_held and not any(denied.allows("execute", name) for name in names):
+                self._allowed.add(command.name)
+        self.allows_all = len(self._allowed) == len(commands)
+
     def missing_permission(self, command: Command, argv: Argv) -> MissingPermission | None:
         name = command.name
         if name not in self._allowed and "no_auth" not in command.flags:
@@ -127,31 +139,34 @@ class GrantSelector(AclSelector):
         if name == "client|tracking" and not self._reads_all and b"BCAST" in map(bytes.upper, argv):
             return KEY, 0, b"*"  # Broadcast invalidations name the keys of other users.
         if not (self._reads_all and self._writes_all):
+            implied_action = _IMPLIED_ACTIONS.get(name)
             for position, (key, access) in enumerate(keys_with_access_flags(command, argv)):
-                if not self.allows_key(key, access) or (
-                    name in _IMPLIED_ACTIONS and self._policy.denies(_IMPLIED_ACTIONS[name], (key, key + b"\0"), "key")
-                ):
+                if not self.allows_key(key, access):
+                    return KEY, position, key
+                if implied_action and self._policy.denies(implied_action, (key, key + b"\0"), "key"):
                     return KEY, position, key
         for position, channel in enumerate(channels_of(command, argv)):
-            if not (
-                self._policy.allows("write", channel, "channel")
-                if name.endswith("publish")
-                else self.allows_channel(channel, is_pattern=name == "psubscribe")
-            ):
+            if name.endswith("publish"):
+                is_allowed = self._policy.allows("write", channel, "channel")
+            else:
+                is_allowed = self.allows_channel(channel, is_pattern=name == "psubscribe")
+            if not is_allowed:
                 return CHANNEL, position, channel
         return None
 
     def allows_key(self, key: bytes, access: str) -> bool:
-        actions = {"write" if flag in _WRITE_FLAGS else "read" for flag in access.split()[1:]} or {"read"}
-        return all(self._policy.allows(action, key, "key") for action in actions)
+        flags = access.split()[1:]  # The first flag is the mode, such as RO or RW.
+        actions = {"write" if flag in _WRITE_FLAGS else "read" for flag in flags}
+        return all(self._policy.allows(action, key, "key") for action in actions or {"read"})
 
     def allows_channel(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Returns whether the user may subscribe. For a pattern, it must be able to read its whole literal prefix."""
-        length = next((at for at, byte in enumerate(channel) if byte in b"*?[\\"), None) if is_pattern else None
-        if length is None:
-            return self._policy.allows("read", channel, "channel")
-        matched = Grant("", ()).for_prefix(channel[:length])
-        return self._policy.allows("read", (matched.start, matched.end), "channel")
+        if is_pattern:
+            for position, byte in enumerate(channel):
+                if byte in b"*?[\\":
+                    matched = Grant("", ()).for_prefix(channel[:position])
+                    return self._policy.allows("read", (matched.start, matched.end), "channel")
+        return self._policy.allows("read", channel, "channel")
 
     def unchecked_prefixes(self, command: Command) -> tuple[bytes, ...]:
         """Returns the key prefixes under which every call of a command with fixed key positions is allowed."""
@@ -161,11 +176,14 @@ class GrantSelector(AclSelector):
         return self._read_prefixes if "readonly" in command.flags else self._read_write_prefixes
 
     def _find_prefixes(self, *actions: str) -> tuple[bytes, ...]:
-        ranges = {Grant("", ()).for_prefix(grant.start) for grant in self._policy.grants if not grant.deny}
-        allows = self._policy.allows
-        return tuple(
-            sorted(each.start for each in ranges if all(allows(a, (each.start, each.end), "key") for a in actions))
-        )
+        """Returns the starts of the grants that are prefixes under which all `actions` are allowed on all keys."""
+        candidates = {Grant("", ()).for_prefix(grant.start) for grant in self._policy.grants if not grant.deny}
+        prefixes = []
+        for candidate in candidates:
+            key_range = candidate.start, candidate.end
+            if all(self._policy.allows(action, key_range, "key") for action in actions):
+                prefixes.append(candidate.start)
+        return tuple(sorted(prefixes))
 
     def allows_every_call(self, command: Command) -> bool:
         """Returns whether a command with keys is allowed whatever its arguments are."""

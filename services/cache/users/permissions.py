@@ -71,33 +71,39 @@ class AclSelector:
                 raise CommandError(_SYNTAX)
 
     def _add_key_pattern(self, rule: bytes) -> None:
-        access, _, pattern = rule.partition(b"~")
-        kinds = access[1:].upper().decode("latin-1") if access else "RW"
+        prefix, _, pattern = rule.partition(b"~")  # The prefix is empty, or `%` and the kinds of access.
+        kinds = prefix[1:].upper().decode("latin-1") if prefix else "RW"
         if kinds not in {"R", "W", "RW", "WR"}:
             raise CommandError(_SYNTAX)
         if rule == b"~*":
             self.keys.clear()
         elif self.keys.get(b"*") == "RW":
             raise CommandError(_AFTER_ALL.format("allkeys", "resetkeys"))
-        known = self.keys.get(_validate_pattern(pattern), "")
-        self.keys[pattern] = "".join(kind for kind in "RW" if kind in known + kinds)
+        _validate_pattern(pattern)
+        all_kinds = self.keys.get(pattern, "") + kinds
+        self.keys[pattern] = "".join(kind for kind in "RW" if kind in all_kinds)
 
     def _apply_command_rule(self, sign: str, name: str) -> None:
         if name == "@all":
             self.allows_all = sign == "+"
             self.rules.clear()
         else:
-            _commands_matching(name, is_allowed=sign == "+")
-            self.rules = [rule for rule in self.rules if rule[1:] != name and not rule[1:].startswith(f"{name}|")]
+            _commands_matching(name, is_allowed=sign == "+")  # Validates the name.
+            self.rules = [rule for rule in self.rules if not _is_superseded(rule, name)]
             self.rules.append(sign + name)
+        self._allowed = self._compute_allowed_commands()
+
+    def _compute_allowed_commands(self) -> set[str]:
         allowed = {entry.name for entry in iter_all_commands()} if self.allows_all else set()
         for rule in self.rules:
-            named = _commands_matching(rule[1:])
-            if rule[0] == "+":
-                allowed |= named
+            matched = _commands_matching(rule[1:])
+            if rule.startswith("+"):
+                allowed |= matched
             else:
-                allowed = {each for each in allowed if each not in named and each.partition("|")[0] not in named}
-        self._allowed = allowed
+                allowed -= matched
+                # A denied command also loses its entries for single first arguments.
+                allowed = {entry for entry in allowed if entry.partition("|")[0] not in matched}
+        return allowed
 
     # ---- checks
 
@@ -124,7 +130,8 @@ class AclSelector:
 
     def allows_key(self, key: bytes, access: str) -> bool:
         """Returns whether a key may be accessed. `access` holds the flags of COMMAND GETKEYSANDFLAGS."""
-        wanted = {"W" if flag in {"insert", "update", "delete"} else "R" for flag in access.split()[1:]}
+        flags = access.split()[1:]  # The first flag is the mode, such as RO or RW.
+        wanted = {"W" if flag in {"insert", "update", "delete"} else "R" for flag in flags}
         return any(wanted.issubset(kinds) and matcher(pattern)(key) for pattern, kinds in self.keys.items())
 
     def allows_channel(self, channel: bytes, *, is_pattern: bool) -> bool:
@@ -153,6 +160,12 @@ class AclSelector:
         return b" ".join(filter(None, (self.key_rules, channels.rstrip(), self.command_rules.encode())))
 
 
+def _is_superseded(rule: str, name: str) -> bool:
+    """Returns whether a new rule for `name` replaces `rule`, which applies to that name or to a subcommand of it."""
+    rule_name = rule[1:]
+    return rule_name == name or rule_name.startswith(f"{name}|")
+
+
 def _commands_matching(name: str, *, is_allowed: bool = True) -> set[str]:
     """Returns the commands that a rule matches. Raises CommandError."""
     if name.startswith("@"):
@@ -160,7 +173,10 @@ def _commands_matching(name: str, *, is_allowed: bool = True) -> set[str]:
             raise CommandError(_UNKNOWN)
         return {entry.name for entry in iter_all_commands() if name[1:] in entry.categories}
     container, *inner = name.split("|")
-    if container.encode() not in COMMANDS or (inner and not is_allowed and container not in SUBCOMMANDS):
+    if container.encode() not in COMMANDS:
+        raise CommandError(_UNKNOWN)
+    names_first_argument = inner and container not in SUBCOMMANDS
+    if names_first_argument and not is_allowed:  # A first argument can only be allowed, not denied.
         raise CommandError(_UNKNOWN)
     subcommands = SUBCOMMANDS.get(container, {})
     if not inner:

@@ -15,14 +15,16 @@ from services.cache.session import Session
 def _single_range(prefixes: tuple[bytes, ...]) -> tuple[bytes, bytes]:
     """Returns the range [start, end) of the only prefix. The end is empty if there is no such bounded range."""
     grant = Grant("", ()).for_prefix(prefixes[0])
-    return grant.start, grant.end if len(prefixes) == 1 else b""
+    end = grant.end if len(prefixes) == 1 else b""
+    return grant.start, end
 
 
 @lru_cache(maxsize=64)
 def compile_key_check(positions: tuple[int, int, int], prefixes: tuple[bytes, ...]) -> Callable[[Argv], bool]:
     """Returns a function that tests whether every key of a call has one of the prefixes. See `Command.keys`."""
     first, last, step = positions
-    keys = slice(first, last + 1 or None, step)
+    stop = None if last == -1 else last + 1
+    keys = slice(first, stop, step)
     start, end = _single_range(prefixes)
 
     def is_key_in_range(argv: Argv) -> bool:
@@ -55,7 +57,10 @@ def restrict_fast_path(run: FastPathHandler, prefixes: tuple[bytes, ...]) -> Fas
         are_all_allowed = False
         try:
             for argv in calls:
-                if argv[0] != name or not (start <= argv[1] < end if end else argv[1].startswith(prefixes)):
+                if argv[0] != name:
+                    break
+                has_prefix = start <= argv[1] < end if end else argv[1].startswith(prefixes)
+                if not has_prefix:
                     break
             else:
                 are_all_allowed = True
@@ -63,7 +68,7 @@ def restrict_fast_path(run: FastPathHandler, prefixes: tuple[bytes, ...]) -> Fas
             pass  # The call has no key, or its key is not a string.
         if are_all_allowed:
             return run(session, calls, replies)
-        count = calls.index(argv)
+        count = calls.index(argv)  # `argv` is the call at which the loop has stopped.
         return run(session, calls[:count], replies) if count else 0
 
     return run_restricted

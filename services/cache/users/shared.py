@@ -65,14 +65,15 @@ class SharedUsers:
         self._nodes = nodes
         self._local = nodes[0].users
         self._users: dict[tuple[str, str, int, int], SharedUser] = {}
+        """The ACL users of the principals, by their name, user ID, generation and expiry time."""
         self._logins_in_progress: set[asyncio.Task[None]] = set()
         self._local.shared = self
         access.subscribe(self._apply_change)
 
     def has_user(self, name: bytes) -> bool:
         """Returns whether a name belongs to the user store."""
-        text = name.decode("latin-1")
-        return text in (ROOT, INTERNAL) or self._access.find_user(text) is not None
+        user_name = name.decode("latin-1")
+        return user_name in (ROOT, INTERNAL) or self._access.find_user(user_name) is not None
 
     def is_disabled(self, user: User) -> bool:
         """Returns whether `user` is the default user without a password while the cache requires a login, or another
@@ -96,10 +97,10 @@ class SharedUsers:
 
         The name `default` accepts the token of any user. Raises CommandError.
         """
-        text = name.decode("latin-1")
+        user_name = name.decode("latin-1")
         principal = self._access.find_token(password.decode("latin-1"))
-        if principal is None or (name != DEFAULT and principal.name != text):
-            principal = self._logins.find_cached(text, password, session.address)
+        if principal is None or (name != DEFAULT and principal.name != user_name):
+            principal = self._logins.find_cached(user_name, password, session.address)
         if principal is not None:
             return self._admit(session, principal, finish)
         if not session.may_wait:
@@ -109,7 +110,7 @@ class SharedUsers:
 
         async def verify() -> None:
             try:
-                principal = await self._logins.login(text, password, session.address)
+                principal = await self._logins.login(user_name, password, session.address)
                 if not reply.done():
                     reply.set_result(self._admit(session, principal, finish))
             except LoginFailed as error:
@@ -144,7 +145,9 @@ class SharedUsers:
         """Returns the grants of a principal, or None if its connections must close."""
         access = self._access
         policy = principal.policy
-        if policy is None or (principal is access.anonymous and not policy.grants):
+        if policy is None:
+            return None
+        if principal is access.anonymous and not policy.grants:
             return None
         user = access.find_user(principal.name) if principal.user_id else None
         if access.is_required or user is None or access.directory is None:
@@ -164,16 +167,20 @@ class SharedUsers:
         for key, user in list(self._users.items()):
             policy = self._policy_of(user.principal) if user in connected else None
             is_open_cache = user.principal is self._access.anonymous and not self._access.is_required
-            if policy is None or is_open_cache:
+            if is_open_cache:
+                policy = None
+            if policy is None:
                 del self._users[key]
                 revoked.add(user)
             if user in connected:
-                user.compile(_NOTHING if policy is None or is_open_cache else policy)
+                user.compile(_NOTHING if policy is None else policy)
         for session in sessions:
-            if (owner := session.user) is None:
+            owner = session.user
+            if owner is None:
                 continue
             session.refresh_fast_path()
-            if owner in revoked or self.is_disabled(owner) or (owner.is_shared and _has_lost_access(session, owner)):
+            is_revoked = owner in revoked or self.is_disabled(owner)
+            if is_revoked or (owner.is_shared and _has_lost_access(session, owner)):
                 session.node.requests.deny(session, (), "connection closed after a revocation")
                 session.node.reset_session(session)
                 session.close()
@@ -183,15 +190,14 @@ def _has_lost_access(session: Session, user: User) -> bool:
     """Returns whether a session has a subscription, monitor or blocked command that its user may no longer start."""
     node = session.node
     channels = session.node.channels
-    active: list[Argv] = [
-        (command, name)
-        for command, kind in (
-            (b"subscribe", channels.plain),
-            (b"ssubscribe", channels.sharded),
-            (b"psubscribe", channels.patterns),
-        )
-        for name in kind.names.get(session, ())
-    ]
+    subscriptions_by_command = {
+        b"subscribe": channels.plain,
+        b"ssubscribe": channels.sharded,
+        b"psubscribe": channels.patterns,
+    }
+    active: list[Argv] = []
+    for command, subscriptions in subscriptions_by_command.items():
+        active += [(command, name) for name in subscriptions.names.get(session, ())]
     if session in node.guard.monitors:
         active.append((b"monitor",))
     if session.tracking is not None and session.tracking.is_broadcast:

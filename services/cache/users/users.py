@@ -73,20 +73,22 @@ class User:
                 self._apply_password_rule(rule)
             case _ if rule.startswith(b"(") and rule.endswith(b")"):
                 selector = AclSelector()
-                for each in rule[1:-1].split():
-                    selector.apply_rule(each)
+                for selector_rule in rule[1:-1].split():
+                    selector.apply_rule(selector_rule)
                 self.selectors.append(selector)
             case _:
                 self.selectors[0].apply_rule(rule)
 
     def _apply_password_rule(self, rule: bytes) -> None:
-        text = rule[1:].decode("latin-1")
-        digest = _hash_password(rule[1:]) if rule[:1] in b"><" else text
+        """Applies `>password` or `#hash`, which add a password, or `<password` or `!hash`, which remove one."""
+        operator = rule[:1]
+        operand = rule[1:]
+        digest = _hash_password(operand) if operator in (b">", b"<") else operand.decode("latin-1")
         if len(digest) != _HASH_LENGTH or not set(digest) <= {*hexdigits.lower()}:
             raise CommandError(
                 "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
             )
-        if rule[:1] in b">#":
+        if operator in (b">", b"#"):
             self.passwords[digest] = None
             self.needs_password = True
         elif digest in self.passwords:
@@ -96,22 +98,25 @@ class User:
 
     def accepts_password(self, password: bytes) -> bool:
         digest = _hash_password(password)
-        return self.is_enabled and (
-            not self.needs_password or any(compare_digest(digest, own) for own in self.passwords)
-        )
+        if not self.is_enabled:
+            return False
+        return not self.needs_password or any(compare_digest(digest, stored) for stored in self.passwords)
 
     @property
     def flags(self) -> list[str]:
-        return [
-            "on" if self.is_enabled else "off",
-            *([] if self.needs_password else ["nopass"]),
-            "sanitize-payload" if self.is_sanitized else "skip-sanitize-payload",
-        ]
+        flags = ["on" if self.is_enabled else "off"]
+        if not self.needs_password:
+            flags.append("nopass")
+        flags.append("sanitize-payload" if self.is_sanitized else "skip-sanitize-payload")
+        return flags
 
     def to_rules(self) -> list[bytes]:
-        own, *others = (selector.to_rules() for selector in self.selectors)
-        argv = [*self.flags, *(f"#{digest}" for digest in self.passwords)]
-        return [*(word.encode() for word in argv), *own.split(b" "), *(b"(%b)" % each for each in others)]
+        root, *additional = self.selectors
+        rules = [flag.encode() for flag in self.flags]
+        rules += [f"#{digest}".encode() for digest in self.passwords]
+        rules += root.to_rules().split(b" ")
+        rules += [b"(%b)" % selector.to_rules() for selector in additional]
+        return rules
 
     def denial_message(self, command: Command, kind: int, what: bytes = b"") -> str:
         """Returns the message for an ACL denial. `what` names the key or channel if it may be disclosed."""
@@ -243,26 +248,25 @@ class Users:
 
     def log_denial(self, refusal: AclLogEntry, limit: int) -> None:
         """Adds a denial to the ACL log, which keeps at most `limit` entries."""
-        for position, known in enumerate(self.acl_log):
+        for position, entry in enumerate(self.acl_log):
             if position == _DENIALS_COMPARED_MAX:
                 break
-            if (known.reason, known.context, known.what, known.user) == (
-                refusal.reason,
-                refusal.context,
-                refusal.what,
-                refusal.user,
-            ) and refusal.last_ms - known.last_ms <= DENIAL_GROUPING_MS:
-                known.count += 1
-                known.last_ms = refusal.last_ms
-                known.client = refusal.client
+            if _is_same_denial(entry, refusal) and refusal.last_ms - entry.last_ms <= DENIAL_GROUPING_MS:
+                entry.count += 1
+                entry.last_ms = refusal.last_ms
+                entry.client = refusal.client
                 del self.acl_log[position]
-                self.acl_log.appendleft(known)
+                self.acl_log.appendleft(entry)
                 return
         refusal.number = self._next_entry_id
         self._next_entry_id += 1
         self.acl_log.appendleft(refusal)
         while len(self.acl_log) > limit:
             self.acl_log.pop()
+
+
+def _is_same_denial(one: AclLogEntry, other: AclLogEntry) -> bool:
+    return (one.reason, one.context, one.what, one.user) == (other.reason, other.context, other.what, other.user)
 
 
 def _join_selectors(rules: Iterable[bytes]) -> list[bytes]:
@@ -274,8 +278,11 @@ def _join_selectors(rules: Iterable[bytes]) -> list[bytes]:
             joined[-1] += b" " + rule
         else:
             joined.append(rule)
-        is_open = (is_open or rule.startswith(b"(")) and not rule.endswith(b")")
+        if rule.startswith(b"("):
+            is_open = True
+        if rule.endswith(b")"):
+            is_open = False
     if is_open:
-        begin = joined[-1].split()[0].decode("utf-8", "surrogateescape")
-        raise CommandError(f"ERR Unmatched parenthesis in acl selector starting at '{begin}'.")
+        first_word = joined[-1].split()[0].decode("utf-8", "surrogateescape")
+        raise CommandError(f"ERR Unmatched parenthesis in acl selector starting at '{first_word}'.")
     return joined

@@ -17,6 +17,9 @@ BLOCK_BYTES_MAX = 1024
 BLOCK_ELEMENTS_MAX = 512
 _ESCAPE = 0xFD
 _LISTPACK_BYTES = {-1: 4 << 10, -2: 8 << 10, -3: 16 << 10, -4: 32 << 10, -5: 64 << 10}
+"""The size limit in bytes for each negative value of `list-max-listpack-size`."""
+_HEAD = 0
+_TAIL = -1
 
 
 class _Blocks(list[bytes]):
@@ -57,9 +60,9 @@ class ListValue(CollectionValue, gc=False, eq=False):
 
     @classmethod
     def from_elements(cls, elements: Sequence[bytes]) -> Self:
-        made = cls()
-        made.append(elements)
-        return made
+        value = cls()
+        value.append(elements)
+        return value
 
     @property
     def _blocks(self) -> _Blocks:
@@ -84,10 +87,10 @@ class ListValue(CollectionValue, gc=False, eq=False):
         limit = settings.get_int("list-max-listpack-size")
         if limit >= 0:
             return "listpack" if self._count <= limit else "quicklist"
-        left = _LISTPACK_BYTES.get(limit, 64 << 10)
+        bytes_left = _LISTPACK_BYTES.get(limit, 64 << 10)
         for element in self:
-            left -= len(element) + 2
-            if left < 0:
+            bytes_left -= len(element) + 2
+            if bytes_left < 0:
                 return "quicklist"
         return "listpack"
 
@@ -96,7 +99,8 @@ class ListValue(CollectionValue, gc=False, eq=False):
         content = self._content
         if isinstance(content, bytes):
             return OBJECT_BYTES + len(content)
-        return OBJECT_BYTES + len(content) * (len(content[0]) + len(content[-1])) // 2
+        # The mean size of the first and the last block stands for that of all blocks.
+        return OBJECT_BYTES + len(content) * (len(content[_HEAD]) + len(content[_TAIL])) // 2
 
     def copy(self) -> "ListValue":
         content = self._content
@@ -104,58 +108,61 @@ class ListValue(CollectionValue, gc=False, eq=False):
 
     # ---- at the ends
 
-    def _head_or_tail_block(self, place: int) -> tuple[bytes, int]:
-        """Returns the first block (`place` 0) or the last block (`place` -1), and its element count."""
+    def _head_or_tail_block(self, end: int) -> tuple[bytes, int]:
+        """Returns the block at `end`, which is _HEAD or _TAIL, and its element count."""
         content = self._content
-        return (content, self._count) if isinstance(content, bytes) else (content[place], content.counts[place])
+        if isinstance(content, bytes):
+            return content, self._count
+        return content[end], content.counts[end]
 
-    def _replace_head_or_tail_block(self, place: int, block: bytes, added: int) -> None:
-        """Replaces the first or last block, at index `place`, and adds `added` to the element counts."""
+    def _replace_head_or_tail_block(self, end: int, block: bytes, added: int) -> None:
+        """Replaces the block at `end`, which is _HEAD or _TAIL, and adds `added` to the element counts."""
         content = self._content
         self._count += added
         if isinstance(content, bytes):
             self._content = block
         else:
-            content[place] = block
-            content.counts[place] += added
+            content[end] = block
+            content.counts[end] += added
 
     def append(self, elements: Sequence[bytes]) -> None:
-        block, _ = self._head_or_tail_block(-1)
+        block, _ = self._head_or_tail_block(_TAIL)
         packed = _pack_elements(elements)
         if len(block) + len(packed) <= BLOCK_BYTES_MAX:
-            self._replace_head_or_tail_block(-1, block + packed, len(elements))
+            self._replace_head_or_tail_block(_TAIL, block + packed, len(elements))
         else:
             self._replace(self._count, self._count, elements)
 
     def prepend(self, elements: Sequence[bytes]) -> None:
         """Prepends elements one at a time, so the last one becomes the head."""
         elements = elements[::-1]
-        block, _ = self._head_or_tail_block(0)
+        block, _ = self._head_or_tail_block(_HEAD)
         packed = _pack_elements(elements)
         if len(block) + len(packed) <= BLOCK_BYTES_MAX:
-            self._replace_head_or_tail_block(0, packed + block, len(elements))
+            self._replace_head_or_tail_block(_HEAD, packed + block, len(elements))
         else:
             self._replace(0, 0, elements)
 
     def pop_head(self, count: int) -> list[bytes]:
         """Pops `count` elements from the head. `count` must not exceed the length."""
-        block, block_length = self._head_or_tail_block(0)
+        block, block_length = self._head_or_tail_block(_HEAD)
         if count >= block_length and isinstance(self._content, _Blocks):
             return self._replace(0, count, ())
-        self._replace_head_or_tail_block(0, block.split(b"\xff", count)[-1], -count)
+        remainder = block.split(b"\xff", count)[-1]
+        self._replace_head_or_tail_block(_HEAD, remainder, -count)
         return _unpack_elements(block, count)
 
     def pop_tail(self, count: int) -> list[bytes]:
         """Pops `count` elements from the tail, last first. `count` must not exceed the length."""
         if count == 0:
             return []
-        block, block_length = self._head_or_tail_block(-1)
+        block, block_length = self._head_or_tail_block(_TAIL)
         if count >= block_length and isinstance(self._content, _Blocks):
             return self._replace(self._count - count, self._count, ())[::-1]
         # With the terminators moved in front of the elements, the first piece is as long as the remaining elements.
         shifted = b"\xff" + block[:-1]
         end = len(shifted.rsplit(b"\xff", count)[0])
-        self._replace_head_or_tail_block(-1, block[:end], -count)
+        self._replace_head_or_tail_block(_TAIL, block[:end], -count)
         return _unpack_elements(block[end:])[::-1]
 
     def trim(self, begin: int, end: int) -> None:
@@ -172,6 +179,7 @@ class ListValue(CollectionValue, gc=False, eq=False):
         """Returns the blocks, the slice of blocks that covers [`begin`, `end`), and `begin`'s offset in it."""
         blocks = self._blocks
         counts = blocks.counts
+        # The search starts at the nearer end. `before` is the number of elements in the blocks before `first`.
         if 2 * begin < self._count:
             first = 0
             before = 0

@@ -3,6 +3,9 @@
 An *entry* is a score, encoded so that byte order matches numeric order, followed by the member. A small set is a single
 `bytes` in the packed dict format, sorted, with scores as keys and members as values. Above ENTRIES_PACKED_MAX, the
 entries are stored in `RankedKeys`, and a packed dict maps members to scores.
+
+In the packed format, 0xFF precedes and follows each entry, 0xFE separates the score from the member, and 0xFD escapes
+these three bytes.
 """
 
 from bisect import bisect_left, insort
@@ -28,13 +31,16 @@ _INVERTED = bytes(range(255, -1, -1))
 
 def encode_score(score: float) -> bytes:
     """Encodes a score as eight order-preserving bytes. Negative zero is normalized."""
-    # The sign bit is inverted, so it is set only for non-negative scores.
-    return _DOUBLE.pack(score).translate(_INVERTED) if score < 0 else _DOUBLE.pack(-(score + 0.0))
+    # A negative score has all bits inverted, and any other only its sign bit. Adding 0.0 turns -0.0 into 0.0.
+    if score < 0:
+        return _DOUBLE.pack(score).translate(_INVERTED)
+    return _DOUBLE.pack(-(score + 0.0))
 
 
 def score_of(entry: bytes) -> float:
     """Returns the score from a sorted set entry, which is an encoded score followed by the member."""
-    if entry[0] & 0x80:
+    is_non_negative = entry[0] & 0x80
+    if is_non_negative:
         score: float = -_DOUBLE.unpack_from(entry)[0]
     else:
         score = _DOUBLE.unpack(entry[:_SCORE_BYTES].translate(_INVERTED))[0]
@@ -59,17 +65,19 @@ class SortedSet(CollectionValue, gc=False, eq=False):
     type_name = "zset"
     _entries: bytes | RankedKeys = b"\xff"
     _scores: PackedDict | None = None
+    """The encoded score of each member. It is None exactly while `_entries` is packed."""
 
     @classmethod
     def from_pairs(cls, members: Iterable[tuple[bytes, float]]) -> Self:
         """Creates a sorted set from distinct members and their scores."""
-        made = cls()
+        sorted_set = cls()
         entries = sorted(encode_score(score) + member for member, score in members)
         if len(entries) <= ENTRIES_PACKED_MAX:
-            made._entries = b"".join([b"\xff", *(cls._pack_entry(entry) + b"\xff" for entry in entries)])
-        if len(entries) > ENTRIES_PACKED_MAX or len(made._entries) > PACKED_BYTES_MAX:
-            made._convert_to_large_encoding(entries)
-        return made
+            terminated = [cls._pack_entry(entry) + b"\xff" for entry in entries]
+            sorted_set._entries = b"\xff" + b"".join(terminated)
+        if len(entries) > ENTRIES_PACKED_MAX or len(sorted_set._entries) > PACKED_BYTES_MAX:
+            sorted_set._convert_to_large_encoding(entries)
+        return sorted_set
 
     def __len__(self) -> int:
         entries = self._entries
@@ -91,7 +99,8 @@ class SortedSet(CollectionValue, gc=False, eq=False):
     def estimated_bytes(self) -> int:
         if self._scores is None:
             return OBJECT_BYTES + len(self._entries)
-        return self._scores.size_bytes + len(self) * (ELEMENT_BYTES + len(self.entries(0, 1)[0]))
+        first_entry = self.entries(0, 1)[0]
+        return self._scores.size_bytes + len(self) * (ELEMENT_BYTES + len(first_entry))
 
     def copy(self) -> "SortedSet":
         if self._scores is None:
@@ -119,7 +128,8 @@ class SortedSet(CollectionValue, gc=False, eq=False):
         """Returns the members with start <= rank < stop, each prefixed with its encoded score."""
         entries = self._entries
         if isinstance(entries, RankedKeys):
-            return entries.slice_by_rank(start, len(entries) if stop is None else min(stop, len(entries)))
+            stop = len(entries) if stop is None else min(stop, len(entries))
+            return entries.slice_by_rank(start, stop)
         return _unpack_entries(entries)[start:stop]
 
     def random_item(self, below: Callable[[int], int]) -> tuple[bytes, float]:
@@ -147,27 +157,28 @@ class SortedSet(CollectionValue, gc=False, eq=False):
 
     def put(self, member: bytes, score: float) -> float | None:
         """Sets a member's score and returns the previous score, if any."""
-        packed = encode_score(score)
+        encoded_score = encode_score(score)
         if self._scores is not None:
             assert isinstance(self._entries, RankedKeys)
-            before = self._scores.put(member, packed)
-            if before != packed:
-                if before is not None:
-                    self._entries.remove(before + member)
-                self._entries.add(packed + member)
-            return None if before is None else score_of(before)
-        before = self._find_packed_score(member)
-        if before is not None:
-            if before == packed:
+            old_score = self._scores.put(member, encoded_score)
+            if old_score != encoded_score:
+                if old_score is not None:
+                    self._entries.remove(old_score + member)
+                self._entries.add(encoded_score + member)
+            return None if old_score is None else score_of(old_score)
+        old_score = self._find_packed_score(member)
+        if old_score is not None:
+            if old_score == encoded_score:
                 return score
             self.remove(member)
         assert isinstance(self._entries, bytes)
-        entries = self._entries.split(b"\xff")
-        insort(entries, self._pack_entry(packed + member), 1, len(entries) - 1)
-        self._entries = b"\xff".join(entries)
-        if len(entries) - 2 > ENTRIES_PACKED_MAX or len(self._entries) > PACKED_BYTES_MAX:
+        pieces = self._entries.split(b"\xff")  # The first and the last piece are empty.
+        insort(pieces, self._pack_entry(encoded_score + member), 1, len(pieces) - 1)
+        self._entries = b"\xff".join(pieces)
+        entry_count = len(pieces) - 2
+        if entry_count > ENTRIES_PACKED_MAX or len(self._entries) > PACKED_BYTES_MAX:
             self._convert_to_large_encoding(self.entries())
-        return None if before is None else score_of(before)
+        return None if old_score is None else score_of(old_score)
 
     def update(self, members: Iterable[bytes], scores: Iterable[float]) -> None:
         """Sets the score of each member. Only the last score of a repeated member is stored."""
@@ -183,20 +194,22 @@ class SortedSet(CollectionValue, gc=False, eq=False):
             return score is not None
         entries = self._entries
         assert isinstance(entries, bytes)
-        member = member if member.isascii() else escape_delimiters(member)
-        middle = entries.find(b"\xfe%b\xff" % member)
-        if middle < 0:
+        escaped = member if member.isascii() else escape_delimiters(member)
+        separator = entries.find(b"\xfe%b\xff" % escaped)
+        if separator < 0:
             return False
-        self._entries = entries[: entries.rindex(b"\xff", 0, middle)] + entries[middle + 1 + len(member) :]
+        start = entries.rindex(b"\xff", 0, separator)
+        end = separator + 1 + len(escaped)
+        self._entries = entries[:start] + entries[end:]
         return True
 
     def remove_rank_range(self, start: int, stop: int) -> None:
         """Removes the members with start <= rank < stop."""
         entries = self._entries
         if isinstance(entries, bytes):
-            argv = entries.split(b"\xff")
-            del argv[start + 1 : stop + 1]
-            self._entries = b"\xff".join(argv)
+            pieces = entries.split(b"\xff")  # The first piece is empty.
+            del pieces[start + 1 : stop + 1]
+            self._entries = b"\xff".join(pieces)
             return
         assert self._scores is not None
         for entry in entries.slice_by_rank(start, stop):
@@ -212,8 +225,12 @@ class SortedSet(CollectionValue, gc=False, eq=False):
     def _find_packed_score(self, member: bytes) -> bytes | None:
         entries = self._entries
         assert isinstance(entries, bytes)
-        middle = entries.find(b"\xfe%b\xff" % (member if member.isascii() else escape_delimiters(member)))
-        return None if middle < 0 else unescape_delimiters(entries[entries.rindex(b"\xff", 0, middle) + 1 : middle])
+        escaped = member if member.isascii() else escape_delimiters(member)
+        separator = entries.find(b"\xfe%b\xff" % escaped)
+        if separator < 0:
+            return None
+        start = entries.rindex(b"\xff", 0, separator) + 1
+        return unescape_delimiters(entries[start:separator])
 
     def _convert_to_large_encoding(self, entries: list[bytes]) -> None:
         self._entries = RankedKeys(entries)

@@ -76,17 +76,25 @@ class StreamIdMap(Generic[ValueT]):
     @property
     def packed_bytes(self) -> int:
         """The approximate total size in bytes of the blocks if the first block is serialized, otherwise 0."""
-        return len(self._blocks) * len(self._blocks[0]) if self._blocks and type(self._blocks[0]) is bytes else 0
+        if not self._blocks or type(self._blocks[0]) is not bytes:
+            return 0
+        return len(self._blocks) * len(self._blocks[0])
 
     @property
     def first_id(self) -> int:
         """The lowest ID, or 0 if the map is empty."""
-        return self._read_block(0)[0][0] if self._blocks else 0
+        if not self._blocks:
+            return 0
+        ids, _ = self._read_block(0)
+        return ids[0]
 
     @property
     def last_id(self) -> int:
         """The highest ID, or 0 if the map is empty."""
-        return self._read_block(-1)[0][-1] if self._blocks else 0
+        if not self._blocks:
+            return 0
+        ids, _ = self._read_block(-1)
+        return ids[-1]
 
     def _read_block(self, number: int) -> tuple[list[int], list[ValueT]]:
         """Returns a block's IDs and values, which callers must not modify."""
@@ -96,7 +104,8 @@ class StreamIdMap(Generic[ValueT]):
     def _unpack_for_write(self, number: int) -> tuple[list[int], list[ValueT]]:
         block: Any = self._blocks[number]
         if type(block) is bytes:
-            block = self._blocks[number] = tuple(column[:] for column in _unpack_block(block))
+            ids, values = _unpack_block(block)
+            block = self._blocks[number] = ids[:], values[:]  # The result of `_unpack_block` is cached and shared.
         return block  # type: ignore[no-any-return]
 
     def put(self, entry_id: int, value: ValueT, block_max: int = BLOCK_ENTRIES_MAX) -> None:
@@ -139,7 +148,10 @@ class StreamIdMap(Generic[ValueT]):
 
     def get(self, entry_id: int) -> ValueT | None:
         number, index, exists = self._find(entry_id)
-        return self._read_block(number)[1][index] if exists else None
+        if not exists:
+            return None
+        _, values = self._read_block(number)
+        return values[index]
 
     def remove(self, entry_id: int) -> ValueT | None:
         number, index, exists = self._find(entry_id)
@@ -159,10 +171,13 @@ class StreamIdMap(Generic[ValueT]):
 
     def _find(self, entry_id: int) -> tuple[int, int, bool]:
         """Returns the block number and index where an ID is or would be, and whether it exists."""
+        if not self._blocks:
+            return 0, 0, False
         number = max(bisect_right(self._firsts, entry_id) - 1, 0)
-        ids = self._read_block(number)[0] if self._blocks else []
+        ids, _ = self._read_block(number)
         index = bisect_left(ids, entry_id)
-        return number, index, index < len(ids) and ids[index] == entry_id
+        exists = index < len(ids) and ids[index] == entry_id
+        return number, index, exists
 
     def items(self, low: int = 0, high: int = ID_MAX, *, from_end: bool = False) -> Iterator[tuple[int, ValueT]]:
         """Yields the IDs and values in an inclusive range. The map must not change during iteration."""
@@ -188,13 +203,13 @@ class StreamIdMap(Generic[ValueT]):
 
         A nonzero `limit` caps the number of values removed in complete blocks.
         """
-        whole = dropped = 0
+        block_count = dropped = 0
         for size in self._counts:
             if dropped + size > count or (limit and dropped + size > limit):
                 break
-            whole += 1
+            block_count += 1
             dropped += size
-        self._drop_blocks(slice(whole))
+        self._drop_blocks(slice(block_count))
         if not only_blocks and dropped < count:
             for column in self._unpack_for_write(0):
                 del column[: count - dropped]
@@ -206,7 +221,12 @@ class StreamIdMap(Generic[ValueT]):
     def copy(self) -> "StreamIdMap[ValueT]":
         """Returns a copy that shares no mutable block."""
         copied = StreamIdMap[ValueT](packs=self._packs)
-        copied._blocks = [block if type(block) is bytes else (block[0][:], block[1][:]) for block in self._blocks]
+        for block in self._blocks:
+            if type(block) is bytes:
+                copied._blocks.append(block)
+            else:
+                ids, values = block
+                copied._blocks.append((ids[:], values[:]))
         copied._firsts = self._firsts[:]
         copied._counts = self._counts[:]
         copied._count = self._count
@@ -216,8 +236,8 @@ class StreamIdMap(Generic[ValueT]):
 def _pack_block(ids: list[int], values: list[Any]) -> "bytes | tuple[list[int], list[Any]]":
     """Serializes a block of stream entries, compressed if small. Returns a very large block unchanged."""
     times = [entry_id >> SEQUENCE_BITS for entry_id in ids]
-    numbers = [entry_id & SEQUENCE_MAX for entry_id in ids]
-    data = _encode((times, numbers, values))
+    sequences = [entry_id & SEQUENCE_MAX for entry_id in ids]
+    data = _encode((times, sequences, values))
     if len(data) > PACKED_BYTES_MAX:
         return ids, values
     return _COMPRESSED + compress(data, 1) if len(data) <= COMPRESSED_BYTES_MAX else data
@@ -230,7 +250,8 @@ def _weigh_block(block: bytes) -> int:
 
 @memoize(UNPACK_CACHE_SIZE, bytes_max=64 << 20, weigh=_weigh_block)
 def _unpack_block(block: bytes) -> tuple[list[int], list[Any]]:
-    times, numbers, values = _decode(decompress(block[1:]) if block.startswith(_COMPRESSED) else block)
+    data = decompress(block[1:]) if block.startswith(_COMPRESSED) else block
+    times, numbers, values = _decode(data)
     return [time << SEQUENCE_BITS | number for time, number in zip(times, numbers, strict=True)], values
 
 
@@ -300,8 +321,11 @@ class Stream(CollectionValue, gc=False, eq=True):
 
     @property
     def estimated_bytes(self) -> int:
-        fields = next((fields for _, fields in self.entries.items()), ())
-        size = self.entries.packed_bytes or len(self) * sum(ELEMENT_BYTES + len(word) for word in (b"", *fields))
+        size = self.entries.packed_bytes
+        _, first_fields = next(self.entries.items(), (0, ()))
+        if not size:
+            entry_bytes = ELEMENT_BYTES + sum(ELEMENT_BYTES + len(word) for word in first_fields)
+            size = len(self) * entry_bytes
         return OBJECT_BYTES + size
 
     def copy(self) -> "Stream":
@@ -323,11 +347,15 @@ class Stream(CollectionValue, gc=False, eq=True):
 
     def is_entry_needed_by_group(self, entry_id: int) -> bool:
         """Returns whether a consumer group has yet to read or to acknowledge an entry."""
-        return any(entry_id > each.last_id or each.pending.get(entry_id) is not None for each in self.groups.values())
+        return any(
+            entry_id > group.last_id or group.pending.get(entry_id) is not None for group in self.groups.values()
+        )
 
     def count_entries_added_through(self, entry_id: int) -> int | None:
         """Returns how many entries were ever added with an ID up to `entry_id`, or None if the count is unknown."""
-        if not self.added or (not self.entries and entry_id <= self.last_id) or entry_id == self.last_id:
+        # As in Redis, the count is known only at the stream's ends, where no deleted entry can distort it.
+        is_within_emptied_stream = not self.entries and entry_id <= self.last_id
+        if not self.added or is_within_emptied_stream or entry_id == self.last_id:
             return self.added
         first_id = self.entries.first_id
         if entry_id > self.last_id or entry_id > first_id or self.deleted_id >= first_id:
