@@ -36,7 +36,8 @@ SPLIT_WAIT_S_MAX = 30.0
 
 def _select_statement(request: pb.ListItemsRequest) -> str:
     names = (request.table, request.index) if request.index else (request.table,)
-    source = ".".join('"' + name.replace('"', '""') + '"' for name in names)
+    escaped_names = [name.replace('"', '""') for name in names]
+    source = ".".join(f'"{name}"' for name in escaped_names)
     words = ["SELECT * FROM", source]
     if request.condition.strip():
         words += ["WHERE", request.condition]
@@ -139,9 +140,12 @@ class AdminApi(DocumentsServicer):
     async def _list_shards(self) -> list[tuple[int, ShardProgress, ShardStatistics]]:
         shards = self._store.shards
         if not shards.is_sparse:  # This needs no quorum.
-            return [(each.group, ReadProgress().answer(each.state), shards.statistics(each)) for each in shards.shards]
-        found = {each.descriptor.group: each for each in await self._store.all_shards(fresh=False)}
-        return [(group, progress, await shards.statistics_of(group)) for group, progress in found.items()]
+            return [
+                (shard.group, ReadProgress().answer(shard.state), shards.statistics(shard)) for shard in shards.shards
+            ]
+        all_progress = await self._store.all_shards(fresh=False)
+        by_group = {progress.descriptor.group: progress for progress in all_progress}
+        return [(group, progress, await shards.statistics_of(group)) for group, progress in by_group.items()]
 
     async def SplitShard(self, request: pb.SplitShardRequest, context: Any) -> pb.SplitShardResponse:
         store = self._store
@@ -162,12 +166,14 @@ class AdminApi(DocumentsServicer):
             message = "this member does not lead the shard, or a split or a membership change is in progress; retry"
             await context.abort(grpc.StatusCode.UNAVAILABLE, message)
         deadline_s = store.clock.monotonic_s() + SPLIT_WAIT_S_MAX
-        while not (children := [each.child for each in shard.state.descriptor.splits if each.key == key]):
+        while True:
+            for split in shard.state.descriptor.splits:
+                if split.key == key:
+                    return pb.SplitShardResponse(group=split.child, low=key.hex())
             if store.clock.monotonic_s() >= deadline_s:
                 message = "the split was proposed but has not been applied; list the shards before you retry"
                 await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, message)
             await asyncio.sleep(RETRY_INTERVAL_S)
-        return pb.SplitShardResponse(group=children[0], low=key.hex())
 
     def _split_key(self, request: pb.SplitShardRequest) -> bytes:
         """Returns the lowest routing key of the new shard. Raises ValueError."""
@@ -186,7 +192,8 @@ class AdminApi(DocumentsServicer):
                 raise ValueError(f"the key must be 1 to {ROUTING_BYTES} bytes in hexadecimal")
         key = routing_key(key)
         descriptor = shard.state.descriptor
-        if key <= routing_key(descriptor.low) or (descriptor.high is not None and key >= descriptor.high):
+        is_too_high = descriptor.high is not None and key >= descriptor.high
+        if key <= routing_key(descriptor.low) or is_too_high:
             raise ValueError(f"the key must be between the bounds of shard {request.group}")
         return key
 
@@ -199,11 +206,13 @@ class BackupApi(BackupsServicer):
 
     async def Pause(self, request: backups_pb2.PauseRequest, context: Any) -> backups_pb2.PauseResponse:
         store = self._store
-        pause = request.backup, request.duration_ms and store.now_ms() + request.duration_ms, request.is_new
+        until_ms = store.now_ms() + request.duration_ms if request.duration_ms else 0
+        pause = request.backup, until_ms, request.is_new
         try:
             is_intact = await store.catalog_group.propose(PauseCatalog(*pause))
             key: bytes | None = b""
             while key is not None:
+                # Each shard returns the key at which the next one starts, or None if it is the last.
                 is_shard_intact, key = await store.shards.propose(routing_key(key), PauseShard(*pause))
                 is_intact &= is_shard_intact
         except ReplicaError as error:

@@ -32,16 +32,19 @@ class DeletingTables:
     def add(self, table: Table, response: Response, fault: Fault) -> None:
         self._deletions[table.name] = _Deletion(table, response, fault, self._now_s() + fault.delay_s + DELETING_S)
         if len(self._deletions) > TABLES_MAX:
-            del self._deletions[next(iter(self._deletions))]
+            oldest = next(iter(self._deletions))
+            del self._deletions[oldest]
 
     def extend(self, tables: dict[str, Table]) -> dict[str, Table]:
         """Returns the tables that DeleteTable can find: the existing ones and those that are still DELETING."""
-        self._deletions = {
-            name: each
-            for name, each in self._deletions.items()
-            if self._now_s() < each.end_s and not each.fault.is_cleared and name not in tables
-        }
-        return {name: each.table for name, each in self._deletions.items()} | tables if self._deletions else tables
+        for name, deletion in list(self._deletions.items()):
+            has_expired = self._now_s() >= deletion.end_s
+            if has_expired or deletion.fault.is_cleared or name in tables:
+                del self._deletions[name]
+        if not self._deletions:
+            return tables
+        deleting = {name: deletion.table for name, deletion in self._deletions.items()}
+        return deleting | tables
 
     def find_response(self, table: Table) -> Response | None:
         """Returns the response of the earlier deletion, or None if there was none."""

@@ -126,7 +126,8 @@ def _parses_inline(target: str, body: bytes) -> bool:
 
 def _is_read(operation: Operation) -> bool:
     """Returns whether an operation has no effect, so that it can be repeated."""
-    return all(action == "read" for action, _ in required_grants(operation)) and not isinstance(operation, WriteItems)
+    needs_only_read = all(action == "read" for action, _ in required_grants(operation))
+    return needs_only_read and not isinstance(operation, WriteItems)
 
 
 def _may_describe(caller: Caller, name: str) -> bool:
@@ -201,7 +202,9 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         for target in TARGETS:
             name = target.partition(".")[2]
             self.add_operation(target, name, is_write=not name.startswith(_READ_PREFIXES))
-        self._item_targets = {each: target for target, each in self.operations.items() if each.name in _ITEM_OPERATIONS}
+        self._item_targets = {
+            operation: target for target, operation in self.operations.items() if operation.name in _ITEM_OPERATIONS
+        }
         durations = self.operations["DynamoDB_20120810.GetItem"].durations
         self._inline_durations = durations.setdefault(Result(OK, 200), Distribution(BUCKETS_S))
         self._health_check = pipeline.protocol(HEALTH).operation("DynamoDB", span_name="GET /")
@@ -236,12 +239,17 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         if http.method == "GET" and http.target == "/":
             return HttpRequest(self._health_check, http).finish_with(Response(200, b"healthy: dynamodb"))
         request = self.begin(http)
-        target = None if "content-encoding" in http.headers.first_values else self._item_targets.get(request.operation)
-        if target and len(http.body) <= INLINE_PARSE_BYTES_MAX and not (request.span or self._pipeline.is_active):
+        is_encoded = "content-encoding" in http.headers.first_values
+        target = None if is_encoded else self._item_targets.get(request.operation)
+        is_small = len(http.body) <= INLINE_PARSE_BYTES_MAX
+        is_observed = request.span or self._pipeline.is_active
+        if target and is_small and not is_observed:
             try:
                 self._authenticate_inline(request)
-                parsed = _TableLookup(self._store.catalog.tables, request).parse(target, http.body)
-                if type(parsed) is GetItem and (response := self._try_read(request, parsed)) is not None:
+                lookup = _TableLookup(self._store.catalog.tables, request)
+                parsed = lookup.parse(target, http.body)
+                response = self._try_read(request, parsed) if type(parsed) is GetItem else None
+                if response is not None:
                     return response
             except Exception as error:  # noqa: BLE001 - it is rendered
                 return self.fail(request, error)
@@ -282,9 +290,11 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         lookup = self._create_lookup(request)
         parsed = await self._parse(request, lookup)
         if isinstance(parsed, RequestError):
+            # The error stands unless it may result from a stale definition of a table.
             if lookup.used:
                 await store.refresh_catalog()
-            if all(store.catalog.tables.get(name) == table for name, table in lookup.used.items()):
+            were_tables_current = all(store.catalog.tables.get(name) == table for name, table in lookup.used.items())
+            if were_tables_current:
                 raise parsed
         elif isinstance(parsed, _CATALOG_OPERATIONS):
             await store.refresh_catalog()
@@ -304,13 +314,15 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
             if request.has_current_catalog:
                 raise not_found() from None
             await self._store.refresh_catalog()
-            return await self.execute(request, await self._parse_with_current_catalog(request))
-        if (coding := response_coding(request.http, body)) and self._budget.has_capacity(len(body)):
+            decoded = await self._parse_with_current_catalog(request)
+            return await self.execute(request, decoded)
+        coding = response_coding(request.http, body)
+        if coding and self._budget.has_capacity(len(body)):
             async with self._budget.reserve(len(body)):
                 return await compressed_response(request, body, coding)
-        return self.envelope.json_response(
-            b"" if request.operation.name in _WITHOUT_OUTPUT else body, request.request_id
-        )
+        if request.operation.name in _WITHOUT_OUTPUT:
+            body = b""
+        return self.envelope.json_response(body, request.request_id)
 
     def convert_error(self, request: DynamoDbRequest, error: Exception) -> AwsError | None:
         body = request.http.body
@@ -319,12 +331,10 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
             request.find_resources(
                 lambda: map(table_name_of, _named_tables(msgspec.json.decode(body, type=_NamedTables)))
             )
-        known = (
-            error
-            if isinstance(error, RequestError | ReplicaError | HttpError)
-            else super().convert_error(request, error)
-        )
-        return None if known is None else dynamodb_error(known)
+        if isinstance(error, RequestError | ReplicaError | HttpError):
+            return dynamodb_error(error)
+        aws_error = super().convert_error(request, error)
+        return None if aws_error is None else dynamodb_error(aws_error)
 
     def _create_lookup(self, request: DynamoDbRequest) -> _TableLookup:
         tables = self._store.catalog.tables
@@ -386,7 +396,8 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
     async def _execute(self, caller: Caller, operation: Operation, items: ItemExecutor) -> operations.Response:
         match operation:
             case GetItem():
-                return operation.response((await items.read(operation.key, consistent=operation.consistent)).stored)
+                observation = await items.read(operation.key, consistent=operation.consistent)
+                return operation.response(observation.stored)
             case WriteItem():
                 return operation.response(*await items.write(operation))
             case RangeRead():
@@ -423,13 +434,16 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
 
         After a failure of replication, the statements that have not started fail, because each would wait again.
         """
-        if not any(isinstance(each, GetItem) and each.projection for each in batch.operations):
-            return await asyncio.gather(*(self._try(each, caller, items) for each in batch.operations))
+        has_projection = any(isinstance(part, GetItem) and part.projection for part in batch.operations)
+        if not has_projection:
+            return await asyncio.gather(*(self._try(part, caller, items) for part in batch.operations))
         results = []
         failure: RequestError | None = None
-        for each in batch.operations:
-            statement = each if failure is None or isinstance(each, RequestError) else failure
-            result = await self._try(statement, caller, items)
+        for part in batch.operations:
+            if failure is not None and not isinstance(part, RequestError):
+                result: operations.Response | RequestError = failure
+            else:
+                result = await self._try(part, caller, items)
             if isinstance(result, RequestError) and result.code == "InternalServerError":
                 failure = result
             results.append(result)
@@ -440,8 +454,10 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         self, operation: Operation | RequestError, caller: Caller, items: ItemExecutor
     ) -> operations.Response | RequestError:
         """Executes one statement of a batch. It does not raise, because a retry would repeat the other statements."""
+        if isinstance(operation, RequestError):
+            return operation
         try:
-            return operation if isinstance(operation, RequestError) else await self._execute(caller, operation, items)
+            return await self._execute(caller, operation, items)
         except RequestError as error:
             return error
         except StaleCatalog:

@@ -53,7 +53,7 @@ _ERRORS = {
     **dict.fromkeys(("GetItem", "Query", "Scan", "BatchGetItem", "BatchWriteItem", "ExecuteStatement"), _ITEM_ERRORS),
     **dict.fromkeys(("PutItem", "UpdateItem", "DeleteItem"), (*_ITEM_ERRORS, _CONFLICT)),
     **dict.fromkeys(("TransactGetItems", "TransactWriteItems", "ExecuteTransaction"), (*_ITEM_ERRORS, _CANCELED)),
-    "BatchExecuteStatement": _ITEM_ERRORS[1:],
+    "BatchExecuteStatement": (_THROTTLING, _REQUEST_LIMIT, _INTERNAL, _UNAVAILABLE),
 }
 """The errors of the operations that have more than `_COMMON_ERRORS`. The first is the default."""
 _READS = ("Query", "Scan", "BatchGetItem", "ExecuteStatement", "BatchExecuteStatement")
@@ -61,6 +61,7 @@ _OPERATIONS: dict[FaultKind, tuple[str, ...]] = {
     PARTIAL: (*_READS, "BatchWriteItem", "ListTables"),
     STALE: (*_READS, "GetItem"),
 }
+"""The operations that can get each of these kinds of fault."""
 _HANDSHAKES = ("DescribeEndpoints", "DescribeLimits")
 _REDUNDANT_WITHOUT_EFFECT = (DROP_REQUEST, ERROR_AFTER, DELAY)
 
@@ -87,7 +88,8 @@ class DynamoDbFaults(HttpFaultSupport):
         if fault.code == _CONFLICT:
             return conflict()
         if fault.code == _CANCELED:
-            return transaction_canceled([conflict(), *[None] * (len(_parts(_parsed(request))) - 1)])
+            other_count = len(_parts(_parsed(request))) - 1  # Only the first action is given a reason.
+            return transaction_canceled([conflict(), *[None] * other_count])
         return RequestError(fault.code, _MESSAGES[fault.code])
 
     def applies(self, request: ClientRequest, kind: FaultKind) -> bool:
@@ -118,7 +120,7 @@ class DynamoDbFaults(HttpFaultSupport):
         operation = _parsed(request)
         if isinstance(operation, WriteItems) and operation.token is not None:
             return True
-        return all(is_idempotent(each.write) for each in _parts(operation) if isinstance(each, WriteItem))
+        return all(is_idempotent(part.write) for part in _parts(operation) if isinstance(part, WriteItem))
 
     async def run(self, request: DynamoDbRequest, operation: Operation, items: ItemExecutor, run: Run) -> Response:
         """Executes an operation with the fault `partial` or `stale`, if it has one, and records its hints."""
@@ -150,12 +152,13 @@ async def _run_partially(fault: Fault, operation: Operation, items: ItemExecutor
             return operation.response(await items.read_many(operation.gets[:half]))
         case WriteItems():
             response = await run(replace(operation, writes=operation.writes[:half]), items)
-            for each in operation.writes[half:]:
-                response["UnprocessedItems"].setdefault(each.requested_name, []).append(each.batch_entry())
+            for write in operation.writes[half:]:
+                unprocessed = response["UnprocessedItems"].setdefault(write.requested_name, [])
+                unprocessed.append(write.batch_entry())
             return response
         case StatementBatch(parts):
             throttled = RequestError("ThrottlingError", _MESSAGES[_THROTTLING])
-            skipped = (each if isinstance(each, RequestError) else throttled for each in parts[half:])
+            skipped = (part if isinstance(part, RequestError) else throttled for part in parts[half:])
             return await run(StatementBatch((*parts[:half], *skipped)), items)
     assert isinstance(operation, RangeRead | ListTables)
     response = await run(replace(operation, limit=1), items)
@@ -180,6 +183,11 @@ def _parts(operation: Operation | None) -> Sequence[Operation | RequestError | N
 
 def _eventual_reads(operation: Operation | None) -> list[GetItem | RangeRead]:
     """Returns an operation's eventually consistent reads, except of items that it also reads consistently."""
-    reads = [each for each in _parts(operation) if isinstance(each, GetItem | RangeRead)]
-    consistent = {each.key for each in reads if isinstance(each, GetItem) and each.consistent}
-    return [each for each in reads if not (each.consistent or (isinstance(each, GetItem) and each.key in consistent))]
+    reads = [part for part in _parts(operation) if isinstance(part, GetItem | RangeRead)]
+    consistent_keys = {read.key for read in reads if isinstance(read, GetItem) and read.consistent}
+    eventual = []
+    for read in reads:
+        is_also_read_consistently = isinstance(read, GetItem) and read.key in consistent_keys
+        if not read.consistent and not is_also_read_consistently:
+            eventual.append(read)
+    return eventual

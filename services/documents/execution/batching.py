@@ -67,7 +67,10 @@ class _Round:
     """
 
     def __init__(self) -> None:
-        self.queued = self.in_flight = 0
+        self.queued = 0
+        """The number of writes in the queues of all shards."""
+        self.in_flight = 0
+        """The number of writes in batches that are being committed."""
         self._expected = 0
         """The greatest number of unfinished writes since the last start."""
         self._started = asyncio.Event()
@@ -122,57 +125,62 @@ class WriteBatcher:
                 queue.is_ready.set()
         return outcome
 
-    async def _run(self, waiting: _Queue) -> None:
+    async def _run(self, queue: _Queue) -> None:
         writer = self._store.new_id()
-        queue = waiting.writes
+        waiting = queue.writes
         clock = self._store.clock
         expected = 0
         commit_s = 0.0
-        shared = self._round
+        shared_round = self._round
         for sequence in count(1):
             is_sparse = self._store.shards.is_sparse
-            await waiting.wait_for_writes(0 if is_sparse else expected, min(commit_s, COMMIT_DELAY_S_MAX))
+            own_expected = 0 if is_sparse else expected  # In a sparse cluster, the round waits instead of the queue.
+            await queue.wait_for_writes(own_expected, min(commit_s, COMMIT_DELAY_S_MAX))
             if is_sparse:
-                await shared.join(min(commit_s, ROUND_DELAY_S_MAX))
-            batch = pop_batch(queue, items_max=BATCH_WRITES_MAX, size=_write_size)
+                await shared_round.join(min(commit_s, ROUND_DELAY_S_MAX))
+            batch = pop_batch(waiting, items_max=BATCH_WRITES_MAX, size=_write_size)
             began_s = clock.monotonic_s()
-            shared.queued -= len(batch)
-            shared.in_flight += len(batch)
+            shared_round.queued -= len(batch)
+            shared_round.in_flight += len(batch)
             try:
                 outcomes = await self._commit(writer, sequence, batch)
             except ReplicaError as error:
                 _fail(batch, error)
-                _fail(list(queue), Unavailable("an earlier write did not reach a quorum in time"))
-                shared.queued -= len(queue)
-                queue.clear()
+                _fail(list(waiting), Unavailable("an earlier write did not reach a quorum in time"))
+                shared_round.queued -= len(waiting)
+                waiting.clear()
                 continue
             finally:
-                shared.in_flight -= len(batch)
+                shared_round.in_flight -= len(batch)
             # A log entry costs as much as dozens of writes, and the clients of this batch are about to send their next.
-            expected = min(len(batch) + len(queue), BATCH_WRITES_MAX)
+            expected = min(len(batch) + len(waiting), BATCH_WRITES_MAX)
             commit_s = clock.monotonic_s() - began_s
             deferred = []
-            for number, each in enumerate(batch):
+            for number, queued in enumerate(batch):
                 outcome = outcomes.get(number, SUCCESS)
                 if outcome.is_deferred:
-                    deferred.append(each)
-                elif not each.outcome.done():
-                    each.outcome.set_result(outcome)
-            queue.extendleft(reversed(deferred))
-            shared.queued += len(deferred)
+                    deferred.append(queued)
+                elif not queued.outcome.done():
+                    queued.outcome.set_result(outcome)
+            waiting.extendleft(reversed(deferred))
+            shared_round.queued += len(deferred)
 
     async def _commit(self, writer: bytes, sequence: int, batch: list[_QueuedWrite]) -> dict[int, Outcome]:
         store = self._store
-        writes = [NumberedWrite(n, each.write, each.returns_images, each.is_expiry) for n, each in enumerate(batch)]
+        writes = [
+            NumberedWrite(number, queued.write, queued.returns_images, queued.is_expiry)
+            for number, queued in enumerate(batch)
+        ]
 
         def make_command(part: list[NumberedWrite]) -> WriteBatch:
-            definitions = store.missing_definitions(part[0].write.key, [batch[each.number].table for each in part])
+            tables = [batch[numbered.number].table for numbered in part]
+            definitions = store.missing_definitions(part[0].write.key, tables)
             return WriteBatch(writer, sequence, store.now_ms(), part, definitions)
 
         store.metrics.batches.inc()
         store.metrics.batched_writes.inc(len(batch))
         results = await store.resolve_outcome(
-            lambda: store.propose_by_shard(writes, lambda each: each.write.key, make_command)
+            lambda: store.propose_by_shard(writes, lambda numbered: numbered.write.key, make_command)
         )
         return {number: outcome for outcomes in results for number, outcome in outcomes.items()}
 
@@ -181,11 +189,12 @@ def _write_size(queued: _QueuedWrite) -> int:
     write = queued.write
     if not (write.actions or write.condition):
         return len(write.item) + len(write.key)
-    traversals = sum(step.op == "contains" for step in write.condition) + sum(map(count_copies, write.actions))
-    return encoded_size(write) + TRAVERSAL_WEIGHT_BYTES * traversals
+    searches = sum(1 for step in write.condition if step.op == "contains")
+    copies = sum(map(count_copies, write.actions))
+    return encoded_size(write) + TRAVERSAL_WEIGHT_BYTES * (searches + copies)
 
 
 def _fail(writes: list[_QueuedWrite], error: ReplicaError) -> None:
-    for each in writes:
-        if not each.outcome.done():
-            each.outcome.set_exception(error)
+    for queued in writes:
+        if not queued.outcome.done():
+            queued.outcome.set_exception(error)

@@ -38,7 +38,8 @@ async def wait_for_writes(store: Store, coordinator: Coordinator, table_id: byte
     # A transaction is acknowledged before its writes enter the outboxes. Outboxes are read in all shards, because a
     # shard that has split still delivers the changes of keys that it no longer owns.
     shards = await store.all_shards(fresh=True)
-    if locks := {key: holder for each in shards for key, holder in each.locks.items() if key[:ID_BYTES] == table_id}:
+    locks = {key: holder for shard in shards for key, holder in shard.locks.items() if key[:ID_BYTES] == table_id}
+    if locks:
         await coordinator.release_decided(locks)
         shards = await store.all_shards(fresh=True)
     try:

@@ -78,16 +78,18 @@ class ItemExecutor:
 
     async def read(self, key: bytes, *, consistent: bool) -> Observation:
         """Returns an item, including the write of a committed transaction that still holds its lock."""
-        found = await self.store.query(key, ReadItem(key), fresh=consistent)
-        return await self._observe(key, found, consistent=consistent)
+        stored_item = await self.store.query(key, ReadItem(key), fresh=consistent)
+        return await self._observe(key, stored_item, consistent=consistent)
 
-    async def _observe(self, key: bytes, found: StoredItem | None, *, consistent: bool) -> Observation:
-        if found is None:
+    async def _observe(self, key: bytes, stored_item: StoredItem | None, *, consistent: bool) -> Observation:
+        if stored_item is None:
             raise StaleCatalog
-        seen = Observation(self.visible_item(key, found.stored), found.version)
-        lock = found.lock
-        if lock is not None and await self.coordinator.has_committed(lock.transaction, fresh=consistent):
-            return Observation(lock.new, lock.transaction.id)
+        seen = Observation(self.visible_item(key, stored_item.stored), stored_item.version)
+        lock = stored_item.lock
+        if lock is not None:
+            has_committed = await self.coordinator.has_committed(lock.transaction, fresh=consistent)
+            if has_committed:
+                return Observation(lock.new, lock.transaction.id)
         return seen
 
     def try_read(self, get: GetItem) -> Response | None:
@@ -103,8 +105,9 @@ class ItemExecutor:
         size = 0
         items = []
         async with aclosing(self._read_in_turn(gets)) as reads:
-            async for get, found in reads:
-                stored = (await self._observe(get.key, found, consistent=get.consistent)).stored
+            async for get, stored_item in reads:
+                observation = await self._observe(get.key, stored_item, consistent=get.consistent)
+                stored = observation.stored
                 size += operations.response_bytes(stored)
                 if size > operations.BATCH_RESPONSE_BYTES_MAX:
                     break
@@ -116,27 +119,29 @@ class ItemExecutor:
         if not store.shards.is_sparse:
             await gather_all([store.state_for(get.key, fresh=True) for get in gets if get.consistent])
             for get in gets:
-                yield (
-                    get,
-                    await store.query(get.key, ReadItem(get.key), fresh=get.consistent and store.shards.is_sparse),
-                )
+                # The barriers above suffice, unless the shards have become sparse meanwhile.
+                fresh = get.consistent and store.shards.is_sparse
+                yield get, await store.query(get.key, ReadItem(get.key), fresh=fresh)
             return
         for first in range(0, len(gets), CONCURRENT_READS_MAX):
             part = gets[first : first + CONCURRENT_READS_MAX]
-            found = await gather_all([store.query(get.key, ReadItem(get.key), fresh=get.consistent) for get in part])
-            for pair in zip(part, found, strict=True):
+            items = await gather_all([store.query(get.key, ReadItem(get.key), fresh=get.consistent) for get in part])
+            for pair in zip(part, items, strict=True):
                 yield pair
 
     async def read_snapshot(self, gets: Sequence[GetItem]) -> list[bytes | None]:
         """Returns the projected items as they were at one instant. It reads them until two consecutive passes agree."""
         current = previous = await gather_all([self.read(get.key, consistent=True) for get in gets])
         for _ in range(SNAPSHOT_READS_MAX):
-            previous, current = current, await gather_all([self.read(get.key, consistent=True) for get in gets])
+            previous = current
+            current = await gather_all([self.read(get.key, consistent=True) for get in gets])
             if current == previous:
-                if sum(stored_size(each.stored) for each in current) > operations.TRANSACTION_BYTES_MAX:
+                items = [observation.stored for observation in current]
+                if sum(map(stored_size, items)) > operations.TRANSACTION_BYTES_MAX:
                     raise invalid("Transaction response cannot be larger than 4 MB")
-                return await _select_all(gets, [each.stored for each in current])
-        raise transaction_canceled([None if a == b else conflict() for a, b in zip(previous, current, strict=True)])
+                return await _select_all(gets, items)
+        reasons = [None if before == after else conflict() for before, after in zip(previous, current, strict=True)]
+        raise transaction_canceled(reasons)
 
     async def read_range(self, read: RangeRead) -> Response:
         """Returns one page of a query or scan, which continues from shard to shard."""
@@ -145,19 +150,22 @@ class ItemExecutor:
     async def _read_page(self, read: RangeRead, *, consistent: bool) -> Response:
         page = Page(read)
         yielder = CooperativeYielder()
-        current: list[ShardDescriptor] = []  # The key ranges that have passed a read barrier. A split preserves that.
+        fresh_shards: list[ShardDescriptor] = []  # The shards that have passed a read barrier. A split preserves that.
         for first, end in read.ranges:
             start = first
-            prefix = first[: ID_BYTES if read.is_scan else ROUTING_BYTES]
+            prefix_bytes = ID_BYTES if read.is_scan else ROUTING_BYTES  # A table or index, or one partition of it.
+            prefix = first[:prefix_bytes]
             while start < end and not page.is_full and not self.store.shards.is_sparse:
-                fresh = consistent and not any(each.contains(routing_key(start)) for each in current)
+                fresh = consistent and not any(shard.contains(routing_key(start)) for shard in fresh_shards)
                 state = await self.store.state_for(start, fresh=fresh)
                 if fresh:
-                    current.append(state.descriptor)
-                if state.locks and await self._finish_committed(state.locks, prefix, consistent=consistent):
-                    state = await self.store.state_for(start, fresh=False)
+                    fresh_shards.append(state.descriptor)
+                if state.locks:
+                    had_locks = await self._finish_committed(state.locks, prefix, consistent=consistent)
+                    if had_locks:
+                        state = await self.store.state_for(start, fresh=False)
                 start = await self._read_shard(page, state, read, (start, end), yielder)
-                if not read.is_scan:
+                if not read.is_scan:  # The range is in one partition, and so in one shard.
                     start = end
             if start < end and not page.is_full:
                 await self._read_copies(page, read, (start, end), prefix, yielder, consistent=consistent)
@@ -174,7 +182,8 @@ class ItemExecutor:
             if state.is_dropped(start[:ID_BYTES]):
                 raise StaleCatalog
             end = min(state.descriptor.high or end, end)
-            if (last := _fill_page(page, self.records_of(state), read, (start, end), yielder)) is None:
+            last = _fill_page(page, self.records_of(state), read, (start, end), yielder)
+            if last is None:
                 return end
             await asyncio.sleep(0)
             # Commands may have run meanwhile, so the scan is opened again. The shard may also have split.
@@ -247,13 +256,15 @@ class ItemExecutor:
                 raise client_error(operation.write, error)
             if outcome.blocker is None:
                 return outcome.old, outcome.new
-            if not await self.coordinator.release_decided({write.key: outcome.blocker}):
+            is_decided = await self.coordinator.release_decided({write.key: outcome.blocker})
+            if not is_decided:
                 break
         raise conflict()
 
     async def write_many(self, operation: WriteItems, user: str) -> Response:
         """Executes a transaction or a BatchWriteItem request."""
-        self.store.require_space(is_deletion=all(each.write.kind in ("delete", "check") for each in operation.writes))
+        only_deletes = all(action.write.kind in ("delete", "check") for action in operation.writes)
+        self.store.require_space(is_deletion=only_deletes)
         if operation.atomic:
             return operation.response(await self.coordinator.execute(operation, user))
         return await self._write_batch(operation)
@@ -263,17 +274,17 @@ class ItemExecutor:
         remaining: Sequence[WriteItem] = operation.writes
         if operation.capacity == "NONE":
             # Most writes succeed at the first attempt, which needs no task.
-            outcomes = await _wait_for_all([self.batcher.submit(each.table, each.write) for each in remaining])
-            remaining = [each for each, outcome in zip(remaining, outcomes, strict=True) if outcome is not SUCCESS]
+            outcomes = await _wait_for_all([self.batcher.submit(entry.table, entry.write) for entry in remaining])
+            remaining = [entry for entry, outcome in zip(remaining, outcomes, strict=True) if outcome is not SUCCESS]
 
-        async def write(each: WriteItem) -> Images:
+        async def write(entry: WriteItem) -> Images:
             try:
-                return await self.write(each, returns_images=operation.capacity != "NONE")
+                return await self.write(entry, returns_images=operation.capacity != "NONE")
             except RequestError:  # The writes are unconditional, so the item is locked.
-                unprocessed.setdefault(each.requested_name, []).append(each.batch_entry())
+                unprocessed.setdefault(entry.requested_name, []).append(entry.batch_entry())
                 return None, None
 
-        images = await gather_all([write(each) for each in remaining]) if remaining else []
+        images = await gather_all([write(entry) for entry in remaining]) if remaining else []
         return operation.response(images) | {"UnprocessedItems": unprocessed}
 
 
@@ -305,11 +316,16 @@ def _fill_page(
 ) -> bytes | None:
     """Adds entries for one time slice, and returns the last key. Returns None if the page or the range has ended."""
     space = keyspace(read.index)
-    for key, entry in state.scan(space + bounds[0], space + bounds[1], reverse=read.reverse):
-        item = state.get(records.ITEM + storage_key(read.table, decode_item(entry))) if read.fetches_items else None
+    start, end = bounds
+    fetch_us = FETCH_US if read.fetches_items else 0
+    for key, entry in state.scan(space + start, space + end, reverse=read.reverse):
+        item = None
+        if read.fetches_items:
+            item_key = storage_key(read.table, decode_item(entry))
+            item = state.get(records.ITEM + item_key)
         cost_us = page.add(item or entry)
         if page.is_full:
             break
-        if yielder.should_yield(cost_us + FETCH_US * read.fetches_items):
+        if yielder.should_yield(cost_us + fetch_us):
             return key[len(space) :]
     return None

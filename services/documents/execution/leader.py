@@ -63,15 +63,17 @@ class LeaderTasks:
         while True:
             holders = set(shard.state.locks.values())
             await asyncio.sleep(RECOVERY_INTERVAL_S)
-            if old := {key: holder for key, holder in shard.state.locks.items() if holder in holders}:
+            abandoned = {key: holder for key, holder in shard.state.locks.items() if holder in holders}
+            if abandoned:
                 with suppress(ReplicaError):
-                    await self._coordinator.recover(old)
+                    await self._coordinator.recover(abandoned)
 
     def _cutoff_ms(self, age_s: float) -> int:
         return int((self._store.retention_clock.wall_s() - age_s) * 1000)
 
     async def _expire_items(self, shard: Shard[ItemShard]) -> None:
-        for table in [table for table in shard.state.tables.values() if table is not None and table.ttl_attribute]:
+        tables_with_ttl = [table for table in shard.state.tables.values() if table is not None and table.ttl_attribute]
+        for table in tables_with_ttl:
             start = records.ITEM + table.id
             while page := await _read_page(shard, start, records.ITEM + table.id):
                 if self._store.deletion_reject_reason():
@@ -80,11 +82,12 @@ class LeaderTasks:
                 writes = []
                 for key, stored in page:
                     with job_item("item expiry", f"an item of table {table.name}"):
-                        if (write := _expiry(table, key[1:], stored, now_s)) is not None:
+                        write = _expiry(table, key.removeprefix(records.ITEM), stored, now_s)
+                        if write is not None:
                             writes.append(write)
-                outcomes = await gather_all([self._batcher.submit(table, each, is_expiry=True) for each in writes])
+                outcomes = await gather_all([self._batcher.submit(table, write, is_expiry=True) for write in writes])
                 self._store.metrics.expired_items.inc(sum(map(is_success, outcomes)))
-                start = page[-1][0] + b"\0"
+                start = _last_key(page) + b"\0"
 
     async def _delete_old_records(self, shard: Shard[ItemShard]) -> None:
         store = self._store
@@ -105,30 +108,37 @@ class LeaderTasks:
         start = records.DECISION
         before_ms = self._cutoff_ms(DECISION_RETENTION_S)
         while page := await _read_page(shard, start, records.DECISION):
-            start = page[-1][0] + b"\0"
+            start = _last_key(page) + b"\0"
             decided = {key: decode_record(value, Decision).transaction for key, value in page}
-            if old := {key: each for key, each in decided.items() if each.started_ms < before_ms}:
+            expired = {key: transaction for key, transaction in decided.items() if transaction.started_ms < before_ms}
+            if expired:
                 # A commit follows all of its locks, so a later read finds every lock that still needs the decision.
                 holders = await self._lock_holders()
-                unused = [(key, each.id) for key, each in old.items() if each not in holders]
+                unused = [(key, transaction.id) for key, transaction in expired.items() if transaction not in holders]
                 await shard.propose(DeleteDecisions(unused))
 
     async def _lock_holders(self) -> set[Transaction]:
-        return {holder for each in await self._store.all_shards(fresh=True) for holder in each.locks.values()}
+        shards = await self._store.all_shards(fresh=True)
+        return {holder for shard in shards for holder in shard.locks.values()}
 
     async def _trim_streams(self, shard: Shard[ItemShard]) -> None:
         start = records.CHANGE
         before_ms = self._cutoff_ms(self._settings.stream_retention_s)
         while page := await _read_page(shard, start, records.CHANGE):
-            prefix = page[0][0][: 1 + ID_BYTES]
-            last = b""
+            first_key, _ = page[0]
+            prefix = first_key[: len(records.CHANGE) + ID_BYTES]  # It is common to the records of one stream.
+            last_expired = b""
             for key, value in page:
                 if not key.startswith(prefix) or decode_record(value, Change).time_ms >= before_ms:
                     break
-                last = key
-            if last:
-                await shard.propose(TrimStream(prefix[1:], int.from_bytes(last[len(prefix) :])))
-            start = last + b"\0" if last == page[-1][0] else prefix_end(prefix)
+                last_expired = key
+            if last_expired:
+                stream_id = prefix.removeprefix(records.CHANGE)
+                position = int.from_bytes(last_expired.removeprefix(prefix))
+                await shard.propose(TrimStream(stream_id, position))
+            # If the whole page has expired, the same stream can have more expired records.
+            is_page_expired = last_expired == _last_key(page)
+            start = last_expired + b"\0" if is_page_expired else prefix_end(prefix)
 
 
 async def _repeat(interval_s: float, work: Callable[[], Awaitable[None]]) -> None:
@@ -141,8 +151,18 @@ async def _repeat(interval_s: float, work: Callable[[], Awaitable[None]]) -> Non
 async def _read_page(shard: Shard[ItemShard], start: bytes, prefix: bytes) -> Page:
     """Returns the next records under a prefix. It pauses first, which limits the CPU time of background scans."""
     await asyncio.sleep(PAGE_PAUSE_S)
-    found = shard.state.scan(start, max(start, prefix_end(prefix)))
-    return first_batch(found, items_max=PAGE_RECORDS_MAX, size=lambda record: len(record[0]) + len(record[1]))
+    scanned = shard.state.scan(start, max(start, prefix_end(prefix)))
+    return first_batch(scanned, items_max=PAGE_RECORDS_MAX, size=_record_bytes)
+
+
+def _record_bytes(record: tuple[bytes, bytes]) -> int:
+    key, value = record
+    return len(key) + len(value)
+
+
+def _last_key(page: Page) -> bytes:
+    key, _ = page[-1]
+    return key
 
 
 def _expiry(table: Table, key: bytes, stored: bytes, now_s: float) -> Write | None:
@@ -150,7 +170,10 @@ def _expiry(table: Table, key: bytes, stored: bytes, now_s: float) -> Write | No
     item = decode_item(stored)
     attribute = table.ttl_attribute or ""
     value = item.get(attribute, {})
-    if not now_s or "N" not in value or not now_s - TTL_AGE_S_MAX < float(value["N"]) <= now_s:
+    if not now_s or "N" not in value:  # The retention clock returns 0 while the members' clocks disagree.
+        return None
+    expires_s = float(value["N"])
+    if not now_s - TTL_AGE_S_MAX < expires_s <= now_s:
         return None
     condition = (path_step(attribute), value_step(value), Step("=", 2))
     return Write("delete", key, encode_item(key_of(table, item)), condition)

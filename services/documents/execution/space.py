@@ -31,8 +31,9 @@ def _stream_bytes(shard: Shard[ItemShard]) -> tuple[int, int]:
     """Returns the approximate stored bytes of a shard's retained and trimmed stream records."""
     retained = trimmed = 0
     for key, size in list(shard.engine.sample_keys(records.CHANGE, prefix_end(records.CHANGE))):
-        prefix = key[: 1 + ID_BYTES]
-        position = shard.state.load(records.TRIMMED + prefix[1:], int)
+        prefix = key[: len(records.CHANGE) + ID_BYTES]
+        stream_id = prefix[len(records.CHANGE) :]
+        position = shard.state.load(records.TRIMMED + stream_id, int)  # The position of the last trimmed record.
         if position is not None and key <= records.position_key(prefix, position):
             trimmed += size
         else:
@@ -50,16 +51,17 @@ def _is_mostly_garbage(shard: Shard[ItemShard]) -> bool:
 def _keeps_other_half(shard: Shard[ItemShard]) -> bool:
     """Returns whether the records that splits have assigned to other shards take a third of a shard's space."""
     state = shard.state
-    other = 0
+    foreign_bytes = 0
     for prefix in (records.ITEM, *records.LOCAL_INDEXES):
         low, high = state.record_range(prefix)
         for bounds in (prefix, low), (high, prefix_end(prefix)):
-            other += sum(size for _, size in shard.engine.sample_keys(*bounds, with_memtables=False))
+            foreign_bytes += sum(size for _, size in shard.engine.sample_keys(*bounds, with_memtables=False))
     first = records.first_position(state.descriptor.first_index)  # The parent keeps all earlier stream records.
     for key, size in shard.engine.sample_keys(records.CHANGE, prefix_end(records.CHANGE), with_memtables=False):
-        prefix = key[: 1 + ID_BYTES]  # A sample between two streams can be this short.
-        other += size if prefix < key < records.position_key(prefix, first) else 0
-    return other > max(SPLIT_GARBAGE_BYTES_MIN, shard.engine.size_bytes // 3)
+        prefix = key[: len(records.CHANGE) + ID_BYTES]  # A sample between two streams can be this short.
+        if prefix < key < records.position_key(prefix, first):
+            foreign_bytes += size
+    return foreign_bytes > max(SPLIT_GARBAGE_BYTES_MIN, shard.engine.size_bytes // 3)
 
 
 class ShardSpace:
@@ -71,6 +73,7 @@ class ShardSpace:
         self._live_share = 1.0
         """The undeleted share of the entries in existing tables. All shards of one check use the same value."""
         self._expires_s = -inf
+        """The time at which `_live_share` must be measured again."""
 
     def needs_compaction(self, shard: Shard[ItemShard]) -> bool:
         """Returns whether a compaction is due."""
@@ -79,25 +82,38 @@ class ShardSpace:
 
     def live_bytes(self, shard: Shard[ItemShard]) -> int:
         """Returns an estimate of a shard's undeleted data. Only the sum of all shards' counters is meaningful."""
-        if (now_s := self._store.clock.monotonic_s()) >= self._expires_s:
+        now_s = self._store.clock.monotonic_s()
+        if now_s >= self._expires_s:
             self._expires_s = now_s + CHECK_INTERVAL_S / 2
             if self._store.shards.is_sparse:  # The next check uses the result.
                 self._scope.spawn(self._measure_remote_shards(), name="live share")
             else:
-                shards = self._store.shards.shards
-                read = self._read_sizes()
-                counted = sum(sum(read.answer(each.state)) for each in shards)
-                self._set_live_share(counted, sum(_entry_bytes(each)[0] for each in shards))
-        return int(_entry_bytes(shard)[0] * self._live_share) + _stream_bytes(shard)[0]
+                self._measure_local_shards()
+        entry_bytes, _ = _entry_bytes(shard)
+        stream_bytes, _ = _stream_bytes(shard)
+        return int(entry_bytes * self._live_share) + stream_bytes
 
     def _read_sizes(self) -> ReadCounters:
-        tables = [table for table in self._store.catalog.tables.values() if table.status != "DELETING"]
-        return ReadCounters(
-            [records.counter_prefix(each, index) + b"b" for each in tables for index in (None, *each.indexes)]
-        )
+        """Returns the query for the byte counters of all tables and indexes."""
+        keys: list[bytes] = []
+        for table in self._store.catalog.tables.values():
+            if table.status != "DELETING":
+                keys += [records.counter_prefix(table, index) + b"b" for index in (None, *table.indexes)]
+        return ReadCounters(keys)
 
     def _set_live_share(self, counted_bytes: int, stored_bytes: int) -> None:
-        self._live_share = min(1, max(0, counted_bytes) / max(1, stored_bytes))
+        share = max(0, counted_bytes) / max(1, stored_bytes)
+        self._live_share = min(1, share)
+
+    def _measure_local_shards(self) -> None:
+        read = self._read_sizes()
+        counted = 0
+        stored = 0
+        for shard in self._store.shards.shards:
+            counted += sum(read.answer(shard.state))
+            entry_bytes, _ = _entry_bytes(shard)
+            stored += entry_bytes
+        self._set_live_share(counted, stored)
 
     async def _measure_remote_shards(self) -> None:
         store = self._store
@@ -107,5 +123,6 @@ class ShardSpace:
         with suppress(ReplicaError):
             for group, low in store.shards.low_key_by_group.items():
                 counted += sum(await store.query(low, read, fresh=False))
-                stored += (await store.shards.statistics_of(group)).size_bytes
+                statistics = await store.shards.statistics_of(group)
+                stored += statistics.size_bytes
             self._set_live_share(counted, stored)

@@ -45,8 +45,11 @@ class StaleReader(ItemExecutor):
         return _StaleRecords(stored, self)
 
     def visible_item(self, key: bytes, stored: bytes | None) -> bytes | None:
-        self.has_read_stale |= records.ITEM + key in self.overrides
-        return self.overrides.get(records.ITEM + key, stored)
+        record_key = records.ITEM + key
+        if record_key not in self.overrides:
+            return stored
+        self.has_read_stale = True
+        return self.overrides[record_key]
 
 
 class _StaleRecords:
@@ -65,11 +68,19 @@ class _StaleRecords:
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         overrides = self._reader.overrides
         keys = self._reader.keys
-        overridden = [(key, b"") for key in keys[bisect_left(keys, low) : bisect_left(keys, high)]]
+        keys_in_range = keys[bisect_left(keys, low) : bisect_left(keys, high)]
+        # These keys are merged in because a record that has since been deleted is missing from `current`.
+        overridden = [(key, b"") for key in keys_in_range]
+        if reverse:
+            overridden.reverse()
         current = self._state.scan(low, high, reverse=reverse)
-        merged = merge(reversed(overridden) if reverse else overridden, current, key=itemgetter(0), reverse=reverse)
+        merged = merge(overridden, current, key=itemgetter(0), reverse=reverse)
         for key, versions in groupby(merged, itemgetter(0)):
-            if (value := self.get(key) if key in overrides else next(versions)[1]) is not None:
+            if key in overrides:
+                value = self.get(key)
+            else:
+                _, value = next(versions)
+            if value is not None:
                 yield key, value
 
 
@@ -106,8 +117,11 @@ class WriteHistory:
     async def _range_overrides(self, read: RangeRead) -> Overrides:
         index = read.index
         space = keyspace(read.index)
-        is_one_partition = not read.is_scan and len(read.ranges) == 1 and (index is None or index.is_local)
-        prefix = read.ranges[0][0][:ROUTING_BYTES] if is_one_partition else read.table.id
+        uses_table_partitions = index is None or index.is_local
+        prefix = read.table.id
+        if not read.is_scan and len(read.ranges) == 1 and uses_table_partitions:
+            range_start, _ = read.ranges[0]
+            prefix = range_start[:ROUTING_BYTES]  # Only the writes to this partition matter.
         overrides: Overrides = {}
         yielder = CooperativeYielder()
         for item_key, change in self._writes.with_prefix(prefix, self._store.now_ms()):

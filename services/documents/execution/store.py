@@ -85,7 +85,8 @@ class Store:
         return self.random.bytes(16)
 
     def require_space(self, *, is_deletion: bool = False) -> None:
-        if reason := self.deletion_reject_reason() if is_deletion else self.disk_full_reason():
+        reason = self.deletion_reject_reason() if is_deletion else self.disk_full_reason()
+        if reason:
             raise Unavailable(reason)
 
     async def query(self, key: bytes, query: Query[ItemShard, ResultT], *, fresh: bool) -> ResultT:
@@ -101,8 +102,10 @@ class Store:
 
     def missing_definitions(self, key: bytes, tables: Iterable[Table]) -> list[Table]:
         """Returns the definitions that a command must carry, because the shard of `key` may not have them yet."""
-        shard = self.shards.by_group.get(self.shards.group_for(routing_key(key)))
-        newest = {table.id: table for table in sorted(tables, key=lambda table: table.version)}
+        group = self.shards.group_for(routing_key(key))
+        shard = self.shards.by_group.get(group)
+        oldest_first = sorted(tables, key=lambda table: table.version)
+        newest = {table.id: table for table in oldest_first}
         return [table for table in newest.values() if shard is None or shard.state.needs_definition(table)]
 
     async def propose_by_shard(
@@ -123,17 +126,21 @@ class Store:
             except SpansShards:
                 return await self.propose_by_shard(part, key_of, make_command)
 
-        if elements and len(set(map(self.shards.group_for, bounds(elements)))) == 1:
-            return await propose(list(elements))
+        if elements:
+            low, high = bounds(elements)
+            if self.shards.group_for(low) == self.shards.group_for(high):
+                return await propose(list(elements))
         parts: dict[int, list[ElementT]] = {}
         for element in elements:
-            parts.setdefault(self.shards.group_for(routing_key(key_of(element))), []).append(element)
+            group = self.shards.group_for(routing_key(key_of(element)))
+            parts.setdefault(group, []).append(element)
         try:
-            return [result for results in await gather_all([*map(propose, parts.values())]) for result in results]
+            results_by_part = await gather_all([propose(part) for part in parts.values()])
         except ReplicaError as error:
             if error.definite and len(parts) > 1:
                 raise ReplicaError(f"only some shards may have applied the command: {error}") from error
             raise
+        return [result for results in results_by_part for result in results]
 
     async def propose_to_table(self, identifier: bytes, command: Command[ItemShard, bytes | None]) -> None:
         """Applies a command in every shard of a table or global index. The command returns the shard's upper bound."""
@@ -167,17 +174,17 @@ class Store:
         It gives up earlier if this member has no quorum, so that the client can turn to another.
         """
         deadline_s = self.clock.monotonic_s() + RESOLVE_S_MAX
-        unknown: ReplicaError | None = None
+        first_indefinite_error: ReplicaError | None = None
         while True:
             try:
                 return await attempt()
             except ReplicaError as error:
-                if unknown is None:
+                if first_indefinite_error is None:
                     if error.definite:
                         raise
-                    unknown = error
+                    first_indefinite_error = error
                     self.metrics.unknown_outcomes.inc()
                 has_no_quorum = isinstance(error.__cause__ or error, NoLeader)
                 if has_no_quorum or self.clock.monotonic_s() >= deadline_s:
-                    raise unknown from None
+                    raise first_indefinite_error from None
             await asyncio.sleep(RETRY_INTERVAL_S)

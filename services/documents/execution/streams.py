@@ -83,6 +83,7 @@ class ReadChanges(Query[ItemShard, tuple[list[tuple[int, bytes]], bool] | None],
     limit: int
 
     def answer(self, state: ItemShard) -> tuple[list[tuple[int, bytes]], bool] | None:
+        # The next split closes the stream shard. While there is none, `end_index` is 0.
         end_index = next((split.index for split in state.descriptor.splits if split.index > self.start_index), 0)
         end = first_position(end_index or state.index + 1)
         if self.position < min(end, _first_retained(state, self.stream)):
@@ -90,14 +91,16 @@ class ReadChanges(Query[ItemShard, tuple[list[tuple[int, bytes]], bool] | None],
         prefix = records.CHANGE + records.stream_id(self.stream.table)
         rows: list[tuple[int, bytes]] = []
         size = 0
-        for key, value in state.scan(
-            position_key(prefix, self.position), position_key(prefix, max(self.position, end))
-        ):
+        low = position_key(prefix, self.position)
+        high = position_key(prefix, max(self.position, end))
+        for key, value in state.scan(low, high):
             size += len(value)
             if len(rows) >= self.limit or (rows and size > PAGE_BYTES_MAX):
                 return rows, True
-            rows.append((int.from_bytes(key[len(prefix) :]), value))
-        return rows, not end_index and not _has_ended(state, self.stream)
+            position = int.from_bytes(key[len(prefix) :])
+            rows.append((position, value))
+        is_closed = end_index != 0 or _has_ended(state, self.stream)
+        return rows, not is_closed
 
 
 class StreamBounds(Struct, frozen=True):
@@ -116,10 +119,12 @@ class ReadBounds(Query[ItemShard, StreamBounds], tag="ReadStreamBounds"):
 
     def answer(self, state: ItemShard) -> StreamBounds:
         prefix = records.CHANGE + records.stream_id(self.stream.table)
-        last = next(state.scan(prefix, prefix_end(prefix), reverse=True), (prefix, b""))[0]
+        newest_first = state.scan(prefix, prefix_end(prefix), reverse=True)
+        last_key, _ = next(newest_first, (prefix, b""))
+        last_position = int.from_bytes(last_key[len(prefix) :])  # 0 if there are no records.
         first = _first_retained(state, self.stream)
         has_ended = _has_ended(state, self.stream)
-        return StreamBounds(state.index, first, int.from_bytes(last[len(prefix) :]), has_ended)
+        return StreamBounds(state.index, first, last_position, has_ended)
 
 
 class StreamExecutor:
@@ -141,9 +146,9 @@ class StreamExecutor:
         if shard is None:
             raise not_found("Shard does not exist")
         position = await self._start_position(stream, shard, request)
-        name = request.table_name
         now_ms = self._store.now_ms()
-        return {"ShardIterator": Iterator(name, request.label, *shard[:2], position, now_ms).encode()}
+        iterator = Iterator(request.table_name, request.label, shard.group, shard.start_index, position, now_ms)
+        return {"ShardIterator": iterator.encode()}
 
     def _find(self, table_name: str, label: str) -> Stream:
         if (stream := self._store.catalog.streams.get(f"{table_name}/stream/{label}")) is None:
@@ -163,8 +168,10 @@ class StreamExecutor:
             {"StreamArn": arn, "TableName": tables[arn].name, "StreamLabel": tables[arn].stream_label}
             for arn in remaining[: request.limit]
         ]
-        more = {"LastEvaluatedStreamArn": page[-1]["StreamArn"]} if len(remaining) > len(page) else {}
-        return {"Streams": page, **more}
+        response: Response = {"Streams": page}
+        if len(remaining) > len(page):
+            response["LastEvaluatedStreamArn"] = page[-1]["StreamArn"]
+        return response
 
     async def _query_group(self, group: int, query: Query[ItemShard, ResultT], *, fresh: bool) -> ResultT:
         shards = self._store.shards
@@ -179,18 +186,22 @@ class StreamExecutor:
         return await self._query_group(shard.group, ReadBounds(stream), fresh=self._store.shards.is_sparse)
 
     async def _describe(self, stream: Stream, shards: list[StreamShard], request: StreamRequest) -> Response:
-        remaining = [each for each in shards if each.id > request.after and request.children_of in ("", each.parent)]
+        remaining = [shard for shard in shards if shard.id > request.after]
+        if request.children_of:
+            remaining = [shard for shard in remaining if shard.parent == request.children_of]
         page: list[Response] = []
         for shard in remaining[: request.limit]:
             positions = {"StartingSequenceNumber": first_position(shard.start_index)}
             if shard.end_index:
                 positions["EndingSequenceNumber"] = first_position(shard.end_index) - 1
-            elif (bounds := await self._bounds(stream, shard)).has_ended:
-                positions["EndingSequenceNumber"] = max(first_position(shard.start_index), bounds.last_position)
-            numbers = {name: _sequence_number(stream, shard.group, each) for name, each in positions.items()}
+            else:
+                bounds = await self._bounds(stream, shard)
+                if bounds.has_ended:
+                    positions["EndingSequenceNumber"] = max(first_position(shard.start_index), bounds.last_position)
+            numbers = {name: _sequence_number(stream, shard.group, position) for name, position in positions.items()}
             parent = {"ParentShardId": shard.parent} if shard.parent else {}
             page.append({"ShardId": shard.id, "SequenceNumberRange": numbers, **parent})
-        return {
+        description: Response = {
             "StreamArn": _stream_arn(stream),
             "StreamLabel": stream.table.stream_label,
             "StreamStatus": "DISABLED" if stream.closed_ms else "ENABLED",
@@ -199,7 +210,10 @@ class StreamExecutor:
             "TableName": stream.table.name,
             "KeySchema": describe_key_schema(stream.table),
             "Shards": page,
-        } | ({"LastEvaluatedShardId": page[-1]["ShardId"]} if len(remaining) > len(page) else {})
+        }
+        if len(remaining) > len(page):
+            description["LastEvaluatedShardId"] = page[-1]["ShardId"]
+        return description
 
     async def _start_position(self, stream: Stream, shard: StreamShard, request: StreamRequest) -> int:
         bounds = await self._bounds(stream, shard)
@@ -226,7 +240,8 @@ class StreamExecutor:
         if page is None:
             raise RequestError("TrimmedDataAccessException", "The records at this position have been trimmed")
         rows, has_more = page
-        found: list[Response] = []
+        stream_records: list[Response] = []
+        next_position = iterator.position
         table = stream.table
         for position, value in rows:
             change = decode_record(value, Change)
@@ -234,10 +249,15 @@ class StreamExecutor:
             number = _sequence_number(stream, iterator.group, position)
             record = describe_change(table, table.stream_view or "", images, number, change.time_ms)
             record["eventID"] += f"{iterator.group:x}"
-            found.append(record | _TTL_IDENTITY if change.is_expiry else record)
-        next_position = rows[-1][0] + 1 if rows else iterator.position
-        following = msgspec.structs.replace(iterator, position=next_position, issued_ms=now_ms)
-        return {"Records": found} | ({"NextShardIterator": following.encode()} if has_more else {})
+            if change.is_expiry:
+                record |= _TTL_IDENTITY
+            stream_records.append(record)
+            next_position = position + 1
+        response: Response = {"Records": stream_records}
+        if has_more:
+            next_iterator = msgspec.structs.replace(iterator, position=next_position, issued_ms=now_ms)
+            response["NextShardIterator"] = next_iterator.encode()
+        return response
 
 
 def _first_retained(state: ItemShard, stream: Stream) -> int:

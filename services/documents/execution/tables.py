@@ -78,6 +78,7 @@ class TableExecutor:
         """
         shards = self._store.shards
         parts = (None, *table.indexes)
+        # Each part has two counters: its entry count and its bytes.
         read = ReadCounters([counter_prefix(table, index) + unit for index in parts for unit in (b"c", b"b")])
 
         async def read_shard(group: int, low: bytes) -> list[int]:
@@ -89,11 +90,17 @@ class TableExecutor:
             return [0] * len(read.keys)
 
         if shards.is_sparse:
-            found = await gather_all([read_shard(*each) for each in shards.low_key_by_group.items()])
+            by_shard = await gather_all([read_shard(group, low) for group, low in shards.low_key_by_group.items()])
         else:
-            found = [read.answer(shard.state) for shard in shards.shards]
-        totals = [max(0, sum(column)) for column in zip(*found, strict=True)]
-        return {index.name if index else None: (totals[2 * at], totals[2 * at + 1]) for at, index in enumerate(parts)}
+            by_shard = [read.answer(shard.state) for shard in shards.shards]
+        totals = [max(0, sum(column)) for column in zip(*by_shard, strict=True)]
+        sizes = {}
+        for number, index in enumerate(parts):
+            name = index.name if index else None
+            count = totals[2 * number]
+            size_bytes = totals[2 * number + 1]
+            sizes[name] = count, size_bytes
+        return sizes
 
     async def _describe(self, table: Table) -> Response:
         return describe_table(table, await self.sizes(table))
@@ -103,20 +110,28 @@ class TableExecutor:
         self._store.require_space()
         now_ms = self._store.now_ms()
         table = new_table(operation, self._store.new_id(), now_ms, _stream_label(now_ms))
-        full = replace(table, region=region)
-        basic = without_settings(table)
-        is_full = (full != basic or operation.policy) and await self._store.is_supported(STORED_SETTINGS)
-        table = full if is_full else basic
-        policy = operation.policy if is_full else ""
-        # The catalog replaces the end of the ID with a serial number.
-        splits = await self._earlier_splits(table.id[:-SERIAL_BYTES]) if table.stream_view else {}
-        is_unique = bool(table.stream_view) and await self._store.is_supported(UNIQUE_SEQUENCE_NUMBERS)
-        table = await self._propose(AddTable(table, now_ms, splits, policy, is_unique))
+        with_settings = replace(table, region=region)
+        table = without_settings(table)
+        policy = ""
+        needs_stored_settings = with_settings != table or operation.policy
+        if needs_stored_settings and await self._store.is_supported(STORED_SETTINGS):
+            table = with_settings
+            policy = operation.policy
+        splits: dict[int, int] = {}
+        has_unique_numbers = False
+        if table.stream_view:
+            # The catalog replaces the end of the ID with a serial number.
+            splits = await self._earlier_splits(table.id[:-SERIAL_BYTES])
+            has_unique_numbers = await self._store.is_supported(UNIQUE_SEQUENCE_NUMBERS)
+        table = await self._propose(AddTable(table, now_ms, splits, policy, has_unique_numbers))
         return {"TableDescription": await self._describe(table)}
 
     async def _earlier_splits(self, prefix: bytes) -> dict[int, int]:
         splits = await last_splits(self._store, prefix)
-        return splits if splits and await self._store.is_supported(STREAM_ORIGINS) else {}
+        if not splits:
+            return {}
+        is_supported = await self._store.is_supported(STREAM_ORIGINS)
+        return splits if is_supported else {}
 
     async def change(self, operation: ChangeTable) -> Response:
         store = self._store
@@ -124,17 +139,25 @@ class TableExecutor:
             store.require_space()
         if (table := store.catalog.tables.get(operation.name)) is None:
             raise not_found()
-        splits = await self._earlier_splits(table.id) if operation.stream_enabled else {}
-        is_unique = bool(operation.stream_enabled) and await store.is_supported(UNIQUE_SEQUENCE_NUMBERS)
+        splits: dict[int, int] = {}
+        has_unique_numbers = False
+        if operation.stream_enabled:
+            splits = await self._earlier_splits(table.id)
+            has_unique_numbers = await store.is_supported(UNIQUE_SEQUENCE_NUMBERS)
         if operation.has_settings:
             await self._require_stored_settings()
         now_ms = store.now_ms()
         is_on_demand = table.throughput is None
-        changes_mode = operation.billing_mode == ("PROVISIONED" if is_on_demand else "PAY_PER_REQUEST")
-        if changes_mode and await store.is_supported(STORED_SETTINGS):
-            since_ms = (table.settings.on_demand_since_ms or table.created_ms) if is_on_demand else now_ms
-            operation = replace(operation, settings=replace(operation.settings, on_demand_since_ms=since_ms))
-        command = AlterTable(table.id, operation, store.new_id(), _stream_label(now_ms), now_ms, splits, is_unique)
+        other_mode = "PROVISIONED" if is_on_demand else "PAY_PER_REQUEST"
+        if operation.billing_mode == other_mode and await store.is_supported(STORED_SETTINGS):
+            since_ms = now_ms
+            if is_on_demand:
+                since_ms = table.settings.on_demand_since_ms or table.created_ms
+            settings = replace(operation.settings, on_demand_since_ms=since_ms)
+            operation = replace(operation, settings=settings)
+        command = AlterTable(
+            table.id, operation, store.new_id(), _stream_label(now_ms), now_ms, splits, has_unique_numbers
+        )
         table = await self._propose(command)
         # A member with a stale catalog must not accept a later write that bypasses a new stream or index.
         try:
@@ -142,17 +165,21 @@ class TableExecutor:
         except ReplicaError as error:
             raise ReplicaError(f"the table was changed, but some shards do not have the change yet: {error}") from error
         if operation.ttl is not None:
-            return {"TimeToLiveSpecification": {"AttributeName": operation.ttl[0], "Enabled": operation.ttl[1]}}
+            attribute, is_enabled = operation.ttl
+            return {"TimeToLiveSpecification": {"AttributeName": attribute, "Enabled": is_enabled}}
         if operation.action == "UpdateContinuousBackups":
             return {"ContinuousBackupsDescription": describe_backups(table)}
-        return {"TableDescription": await self._describe(table)} if operation.action == "UpdateTable" else {}
+        if operation.action == "UpdateTable":
+            return {"TableDescription": await self._describe(table)}
+        return {}
 
     async def change_policy(self, operation: ChangePolicy) -> Response:
         await self._require_stored_settings()
         table = operation.table
         policy = operation.policy
-        old = await self._propose(SetPolicy(table.name, table.id, policy, operation.expected_revision))
-        return {"RevisionId": policy_revision(policy or old)} if policy or old else {}
+        old_policy = await self._propose(SetPolicy(table.name, table.id, policy, operation.expected_revision))
+        reported = policy or old_policy  # A deletion reports the revision that it has deleted.
+        return {"RevisionId": policy_revision(reported)} if reported else {}
 
     async def _require_stored_settings(self) -> None:
         if not await self._store.is_supported(STORED_SETTINGS):
@@ -163,9 +190,8 @@ class TableExecutor:
         match request.action:
             case "DeleteTable":
                 table = await self._propose(DeleteTable(table.name, table.id, self._store.now_ms()))
-                description = {
-                    name: each for name, each in (await self._describe(table)).items() if name not in _NOT_IN_DELETION
-                }
+                complete = await self._describe(table)
+                description = {name: value for name, value in complete.items() if name not in _NOT_IN_DELETION}
                 await self._try_complete(table)
                 return {"TableDescription": description}
             case "DescribeTimeToLive":
@@ -217,8 +243,10 @@ class TableExecutor:
             for index in table.indexes:
                 if not index.is_local and (is_deleted or index.status == "DELETING"):
                     await store.propose_to_table(index.id, DropEntries(index.id))
-                elif index.status == "CREATING" and not await self._backfill(table, index):
-                    return
+                elif index.status == "CREATING":
+                    is_filled = await self._backfill(table, index)
+                    if not is_filled:
+                        return
             await self._propose(CompleteChange(table, store.now_ms()))
 
     async def _backfill(self, table: Table, index: Index) -> bool:
@@ -227,13 +255,16 @@ class TableExecutor:
         key: bytes | None = table.id
         while key is not None and key < prefix_end(table.id):
             current = store.catalog.tables.get(table.name)
-            statuses = {each.id: each.status for each in current.indexes} if current is not None else {}
-            if current is None or current.status == "DELETING" or statuses.get(index.id) != "CREATING":
+            if current is None or current.status == "DELETING":
+                return False
+            statuses = {current_index.id: current_index.status for current_index in current.indexes}
+            if statuses.get(index.id) != "CREATING":
                 return False
             if store.disk_full_reason():
                 await asyncio.sleep(RETRY_INTERVAL_S)
                 continue
             key = await store.shards.propose(routing_key(key), Backfill(table, index.id, key))
             # Waiting for each page bounds the outboxes, and keeps the index from becoming ACTIVE too early.
-            await store.wait_for_delivery(await store.all_shards(fresh=store.shards.is_sparse), DELIVERY_POLL_S)
+            shards = await store.all_shards(fresh=store.shards.is_sparse)
+            await store.wait_for_delivery(shards, DELIVERY_POLL_S)
         return True

@@ -62,12 +62,12 @@ class Coordinator:
         # A token belongs to its user, who could otherwise block the transactions of other users.
         name = store.new_id() if operation.token is None else f"{user}\0{operation.token}".encode()
         home = blake2b(name, digest_size=ROUTING_BYTES).digest()
-        keys = [each.write.key for each in operation.writes]
+        keys = [action.write.key for action in operation.writes]
         writes = [
-            if_present(each.write, each.table) if skips_missing_item(each.write) else each.write
-            for each in operation.writes
+            if_present(action.write, action.table) if skips_missing_item(action.write) else action.write
+            for action in operation.writes
         ]
-        for remaining in reversed(range(ATTEMPTS_MAX)):
+        for retries_left in reversed(range(ATTEMPTS_MAX)):
             transaction = await self._begin(home)
             outcomes = await self._prepare(transaction, operation, writes)
             verdict: Verdict | None = None
@@ -86,18 +86,20 @@ class Coordinator:
             await self._try_finish(transaction, keys, commit=False)
             if verdict is None and operation.token is not None:
                 # An earlier attempt may have committed, and made this attempt's conditions false.
-                verdict = check_token(
-                    (await store.query(home, ReadHome(home), fresh=True)).decision, operation.fingerprint
-                )
+                home_state = await store.query(home, ReadHome(home), fresh=True)
+                verdict = check_token(home_state.decision, operation.fingerprint)
             if verdict is Verdict.DUPLICATE:
                 return []
             if verdict is Verdict.MISMATCH:
                 message = "The client request token was already used with different parameters"
                 raise RequestError("IdempotentParameterMismatchException", message)
-            if verdict is None and is_too_large:
+            if verdict is not None:  # The attempt was prepared, but a recovery or a backup has aborted it.
+                continue
+            if is_too_large:
                 raise invalid(f"The items of the transaction, counted once per index, exceed {INDEX_BYTES_MAX} bytes")
-            if verdict is None and not _revise_removals(operation, writes, outcomes):
-                await self._raise_unless_unblocked(transaction, operation, outcomes, remaining)
+            has_revised = _revise_removals(operation, writes, outcomes)
+            if not has_revised:
+                await self._raise_unless_unblocked(transaction, operation, outcomes, retries_left)
         raise Unavailable("the transaction was aborted repeatedly")
 
     async def _begin(self, home: bytes) -> Transaction:
@@ -105,10 +107,10 @@ class Coordinator:
         store = self._store
         deadline_s = store.clock.monotonic_s() + BACKUP_WAIT_S_MAX
         while True:
-            found = await store.query(home, ReadHome(home), fresh=False)
+            home_state = await store.query(home, ReadHome(home), fresh=False)
             now_ms = store.now_ms()
-            if found.paused_until_ms <= now_ms:
-                return Transaction(store.new_id(), home, max(now_ms, found.horizon_ms))
+            if home_state.paused_until_ms <= now_ms:
+                return Transaction(store.new_id(), home, max(now_ms, home_state.horizon_ms))
             if store.clock.monotonic_s() >= deadline_s:
                 raise Unavailable("transactions are paused while a backup is running")
             await asyncio.sleep(RETRY_INTERVAL_S)
@@ -118,14 +120,14 @@ class Coordinator:
         actions = operation.writes
 
         def make_command(part: list[NumberedWrite]) -> Prepare:
-            tables = [actions[each.number].table for each in part]
+            tables = [actions[numbered.number].table for numbered in part]
             return Prepare(transaction, part, store.missing_definitions(part[0].write.key, tables))
 
-        numbered = [NumberedWrite(number, write) for number, write in enumerate(writes)]
+        numbered_writes = [NumberedWrite(number, write) for number, write in enumerate(writes)]
         try:
-            results = await store.propose_by_shard(numbered, lambda each: each.write.key, make_command)
+            results = await store.propose_by_shard(numbered_writes, lambda numbered: numbered.write.key, make_command)
         except ReplicaError as error:
-            self._finish_later(transaction, [each.write.key for each in actions], commit=False)
+            self._finish_later(transaction, [action.write.key for action in actions], commit=False)
             raise Unavailable(f"the transaction was aborted: {error}") from error
         outcomes = {number: outcome for result in results for number, outcome in result.items()}
         return [outcomes[number] for number in range(len(actions))]
@@ -145,15 +147,23 @@ class Coordinator:
         """Raises the error of a rejected attempt, unless only locks of decided transactions were in its way."""
         if any(outcome.is_table_dropped for outcome in outcomes):
             raise StaleCatalog
-        pairs = [(each.write, outcome) for each, outcome in zip(operation.writes, outcomes, strict=True)]
+        pairs = [(action.write, outcome) for action, outcome in zip(operation.writes, outcomes, strict=True)]
         blockers = {write.key: outcome.blocker for write, outcome in pairs if outcome.blocker is not None}
-        if blockers and retries and await self.release_decided(blockers):
-            return
+        if blockers and retries:
+            are_all_decided = await self.release_decided(blockers)
+            if are_all_decided:
+                return
         if any(blocker.home == attempt.home for blocker in blockers.values()):
             raise RequestError("TransactionInProgressException", "A transaction with this token is in progress")
-        raise transaction_canceled(
-            [conflict() if each.blocker else each.error and client_error(write, each.error) for write, each in pairs]
-        )
+        reasons: list[RequestError | None] = []
+        for write, outcome in pairs:
+            if outcome.blocker is not None:
+                reasons.append(conflict())
+            elif outcome.error is not None:
+                reasons.append(client_error(write, outcome.error))
+            else:
+                reasons.append(None)
+        raise transaction_canceled(reasons)
 
     def _finish_later(self, transaction: Transaction, keys: list[bytes], *, commit: bool) -> None:
         self._scope.spawn(self._try_finish(transaction, keys, commit=commit), name="finish transaction")
@@ -179,7 +189,8 @@ class Coordinator:
                 await self._finish(transaction, keys, commit=committed)
             return committed is not None
 
-        return all(await gather_all([release(*each) for each in _keys_by_holder(locks).items()]))
+        releases = [release(holder, keys) for holder, keys in _keys_by_holder(locks).items()]
+        return all(await gather_all(releases))
 
     async def recover(self, locks: Mapping[bytes, Transaction]) -> None:
         """Aborts the holders of `locks` unless they have committed, and finishes them."""
@@ -189,29 +200,32 @@ class Coordinator:
             await self._finish(transaction, keys, commit=verdict is Verdict.COMMITTED)
             self._store.metrics.recovered_transactions.inc()
 
-        await gather_all([recover(*each) for each in _keys_by_holder(locks).items()])
+        await gather_all([recover(holder, keys) for holder, keys in _keys_by_holder(locks).items()])
 
 
 def _index_bytes(operation: WriteItems, outcomes: list[Outcome]) -> int:
     """Returns an upper bound on the size of the projections that the prepared writes add to indexes."""
-    return sum(
-        len(outcome.new) * sum(index.projection != "KEYS_ONLY" for index in each.table.indexes)
-        for each, outcome in zip(operation.writes, outcomes, strict=True)
-        if outcome.new is not None and outcome.new != outcome.old
-    )
+    total = 0
+    for action, outcome in zip(operation.writes, outcomes, strict=True):
+        if outcome.new is not None and outcome.new != outcome.old:
+            copies = sum(1 for index in action.table.indexes if index.projection != "KEYS_ONLY")
+            total += len(outcome.new) * copies
+    return total
 
 
 def _revise_removals(operation: WriteItems, writes: list[Write], outcomes: list[Outcome]) -> bool:
     """Replaces the removals from missing items with checks, and the reverse. Returns whether `writes` has changed."""
     has_changed = False
-    for number, (each, outcome) in enumerate(zip(operation.writes, outcomes, strict=True)):
-        if (error := outcome.error) is None or error.code != CONDITION_FAILED or not skips_missing_item(each.write):
+    for number, (action, outcome) in enumerate(zip(operation.writes, outcomes, strict=True)):
+        error = outcome.error
+        has_failed_condition = error is not None and error.code == CONDITION_FAILED
+        if not has_failed_condition or not skips_missing_item(action.write):
             continue
         if writes[number].kind == "check":
-            writes[number] = if_present(each.write, each.table)
+            writes[number] = if_present(action.write, action.table)
             has_changed = True
         elif found_no_item(error):
-            writes[number] = check_missing(each.write, each.table)
+            writes[number] = check_missing(action.write, action.table)
             has_changed = True
     return has_changed
 

@@ -39,8 +39,8 @@ def _show_path(path: Path) -> str:
 
 def check_paths(paths: Iterable[Path]) -> None:
     """Rejects paths of which one contains another, or which use one attribute both as a map and as a list."""
-    complete: dict[Path, Path] = {}
-    parents: dict[Path, Path] = {}
+    complete: dict[Path, Path] = {}  # The paths so far, each mapped to itself.
+    parents: dict[Path, Path] = {}  # Their proper prefixes, each mapped to the first path that has it.
     for path in paths:
         other = complete.get(path) or parents.get(path)
         problem = "overlap"
@@ -63,7 +63,8 @@ def check_operands(op: str, operands: list[Value | None]) -> None:
     allowed = _OPERAND_TYPES.get(op)
     if allowed is None:
         return
-    for operand in operands[op == "attribute_type" :]:
+    typed_operands = operands[1:] if op == "attribute_type" else operands  # The tested attribute can have any type.
+    for operand in typed_operands:
         if operand is not None and type_of(operand) not in allowed:
             raise ExpressionError(
                 "Incorrect operand type for operator or function; "
@@ -74,17 +75,28 @@ def check_operands(op: str, operands: list[Value | None]) -> None:
         raise ExpressionError(
             f"Invalid attribute type name found; type: {last['S']}, valid types: {{B,NULL,SS,BOOL,L,BS,N,NS,S,M}}"
         )
-    if op == "BETWEEN" and (low := operands[1]) is not None and last is not None:
-        if type_of(low) != type_of(last):
-            problem = "same data type for lower and upper bounds"
-        elif ordered(low) > ordered(last):
-            problem = "upper bound to be greater than or equal to lower bound"
-        else:
-            return
-        lower, upper = (f"AttributeValue: {{{type_of(bound)}:{bound[type_of(bound)]}}}" for bound in (low, last))
-        raise ExpressionError(
-            f"The BETWEEN operator requires {problem}; lower bound operand: {lower}, upper bound operand: {upper}"
-        )
+    if op == "BETWEEN":
+        low = operands[1]
+        if low is not None and last is not None:
+            _check_bounds(low, last)
+
+
+def _check_bounds(low: Value, high: Value) -> None:
+    if type_of(low) != type_of(high):
+        problem = "same data type for lower and upper bounds"
+    elif ordered(low) > ordered(high):
+        problem = "upper bound to be greater than or equal to lower bound"
+    else:
+        return
+    raise ExpressionError(
+        f"The BETWEEN operator requires {problem}; "
+        f"lower bound operand: {_show_value(low)}, upper bound operand: {_show_value(high)}"
+    )
+
+
+def _show_value(value: Value) -> str:
+    kind = type_of(value)
+    return f"AttributeValue: {{{kind}:{value[kind]}}}"
 
 
 def _check_placeholders(parameter: str, sigil: str, given: dict[str, Any] | None) -> dict[str, Any]:
@@ -147,12 +159,13 @@ class Bindings:
 
     def _program(self, template: Program) -> Program:
         steps: list[Step] = []
-        constants: list[Value | None] = []
+        constants: list[Value | None] = []  # The evaluation stack, with None for an entry that is not constant.
         for step in template:
             if step.op == "path":
                 steps.append(Step("path", 0, tuple(map(self._name, step.path))))
             elif step.op == "value":
-                steps.append(Step("value", 0, (), self._value(str(step.path[0]))))
+                placeholder = str(step.path[0])
+                steps.append(Step("value", 0, (), self._value(placeholder)))
             else:
                 check_operands(step.op, constants[-step.arity :])
                 del constants[-step.arity :]
@@ -177,10 +190,12 @@ class Bindings:
         return paths
 
     def update(self, text: str | None) -> tuple[Action, ...]:
+        if text is None:
+            return ()
         try:
             actions = tuple(
                 Action(action.op, tuple(map(self._name, action.path)), self._program(action.operand))
-                for action in (() if text is None else parse_update(text))
+                for action in parse_update(text)
             )
             check_paths(action.path for action in actions)
             for action in actions:
@@ -194,5 +209,6 @@ class Bindings:
         if len(self._used) == len(self._names) + len(self._values):
             return
         for kind, given in (("Names", self._names), ("Values", self._values)):
-            if unused := ", ".join(key for key in given if key not in self._used):
+            unused = ", ".join(key for key in given if key not in self._used)
+            if unused:
                 raise invalid(f"Value provided in ExpressionAttribute{kind} unused in expressions: keys: {{{unused}}}")

@@ -51,7 +51,10 @@ def resolve(item: Item, path: Path) -> Value | None:
 
 def _comparison(test: Callable[[Any, Any], Any], types: tuple[str, ...] = SCALAR_TYPES) -> Callable[..., bool]:
     def compare(left: Value | None, right: Value | None) -> bool:
-        if left is None or right is None or type_of(left) not in types or type_of(left) not in right:
+        if left is None or right is None:
+            return False
+        kind = type_of(left)
+        if kind not in types or kind not in right:
             return False
         return bool(test(ordered(left), ordered(right)))
 
@@ -68,15 +71,25 @@ def _contains(whole: Value | None, part: Value | None) -> bool:
     if "L" in whole:
         return part in whole["L"]
     kind = type_of(part)
-    return part[kind] in whole[kind + "S"] if kind + "S" in whole else _has_substring(whole, part)
+    set_kind = kind + "S"
+    if set_kind in whole:
+        return part[kind] in whole[set_kind]
+    return _has_substring(whole, part)
 
 
 def _size(value: Value | None) -> Value | None:
-    if value is None or (kind := type_of(value)) in ("N", "BOOL", "NULL"):
+    if value is None:
+        return None
+    kind = type_of(value)
+    if kind in ("N", "BOOL", "NULL"):
         return None
     if kind == "S":
-        return {"N": str(len(value["S"].encode("utf-16-le")) // 2)}
-    return {"N": str(binary_size(value["B"]) if kind == "B" else len(value[kind]))}
+        size = len(value["S"].encode("utf-16-le")) // 2  # The number of UTF-16 code units.
+    elif kind == "B":
+        size = binary_size(value["B"])
+    else:
+        size = len(value[kind])
+    return {"N": str(size)}
 
 
 def _content(value: Value | None, kind: str) -> Any:
@@ -179,19 +192,25 @@ class _ComparisonCache:
         return self._encoded[id(data)]
 
     def _contains(self, whole: Value | None, part: Value | None) -> bool:
-        if whole is None or part is None or (kind := type_of(whole)) not in ("L", type_of(part) + "S"):
+        if whole is None or part is None:
+            return False
+        kind = type_of(whole)
+        part_kind = type_of(part)
+        if kind not in ("L", part_kind + "S"):  # Only searches in lists and sets are cached.
             return _contains(whole, part)
         if id(whole) not in self._members:
             self._members[id(whole)] = set(map(_encode, whole[kind]))
         encode = _encode if "N" in part else self._encode_once
-        return encode(part if kind == "L" else part[kind[0]]) in self._members[id(whole)]
+        member = part if kind == "L" else part[part_kind]  # The members of a set have no type descriptor.
+        return encode(member) in self._members[id(whole)]
 
 
 def _run(program: Program, item: Item, operators: dict[str, Callable[..., Any]] = _OPERATORS) -> Any:
     stack: list[Any] = []
     for step in program:
         if step.arity:
-            stack[-step.arity :] = (operators[step.op](*stack[-step.arity :]),)
+            result = operators[step.op](*stack[-step.arity :])
+            stack[-step.arity :] = (result,)
         else:
             stack.append(step.value or resolve(item, step.path))
     return stack[0]
@@ -208,19 +227,25 @@ def optimize_filter(condition: Program) -> Program:
     """Replaces each IN of constant scalars with a set lookup. The result is for reads, and must not enter the log."""
     steps: list[Step] = []
     for step in condition:
-        candidates = [each.value or {} for each in steps[1 - step.arity :]] if step.op == "IN" else []
-        if not candidates or not all(each and type_of(each) in SCALAR_TYPES for each in candidates):
+        if step.op != "IN":
             steps.append(step)
             continue
-        constants = {kind: frozenset(each[kind] for each in candidates if kind in each) for kind in SCALAR_TYPES}
-        steps[1 - step.arity :] = Step("value", value=constants), Step("member", 2)
+        candidate_count = step.arity - 1  # The first operand is the value that is looked up.
+        candidates = [operand.value or {} for operand in steps[-candidate_count:]]
+        are_constant_scalars = all(value and type_of(value) in SCALAR_TYPES for value in candidates)
+        if not candidates or not are_constant_scalars:
+            steps.append(step)
+            continue
+        constants = {kind: frozenset(value[kind] for value in candidates if kind in value) for kind in SCALAR_TYPES}
+        steps[-candidate_count:] = Step("value", value=constants), Step("member", 2)
     return tuple(steps)
 
 
 def constant_bytes(program: Program) -> int:
     """Returns the encoded size of the constants that each evaluation may traverse."""
-    pairs = pairwise(program)
-    return len(msgspec.json.encode([step.value for step, after in pairs if step.value and after.op != "member"]))
+    # The operand of `member` is a set, which a lookup does not traverse.
+    constants = [step.value for step, next_step in pairwise(program) if step.value and next_step.op != "member"]
+    return len(msgspec.json.encode(constants))
 
 
 def evaluation_cost_us(steps: int, data_bytes: int) -> int:
@@ -299,12 +324,15 @@ def apply_update(actions: tuple[Action, ...], item: Item) -> Item:
     budget = _SizeBudget()
     for action in actions:
         path = action.path
-        if ("M" if isinstance(path[-1], str) else "L") not in (resolve(item, path[:-1]) or ()):
+        parent_kind = "M" if isinstance(path[-1], str) else "L"
+        parent = resolve(item, path[:-1])
+        if parent is None or parent_kind not in parent:
             raise invalid(_INVALID_PATH)
         value = _new_value(action, item)
         if value is not None:
             value = budget.admit(value)
-            if len(path) > 1 and len(path) - 1 + value_depth(value) > DEPTH_MAX:
+            parent_depth = len(path) - 1
+            if parent_depth > 0 and parent_depth + value_depth(value) > DEPTH_MAX:
                 raise invalid(TOO_DEEP)
             assignments.append((path, value))
         elif resolve(item, path) is not None:
@@ -318,8 +346,9 @@ def apply_update(actions: tuple[Action, ...], item: Item) -> Item:
             container.append(value)
         else:
             container[path[-1]] = value
-    for path in sorted(removals, reverse=True):
-        del _parent({"M": updated}, path, copied)[path[-1]]
+    for path in sorted(removals, reverse=True):  # Descending order keeps the remaining list indexes valid.
+        container = _parent({"M": updated}, path, copied)
+        del container[path[-1]]
     return updated
 
 

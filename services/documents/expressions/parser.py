@@ -24,11 +24,25 @@ _KEYWORDS = frozenset(("AND", "OR", "NOT", "BETWEEN", "IN", "SET", "ADD", "DELET
 _PREDICATES = {"attribute_exists": 1, "attribute_not_exists": 1, "attribute_type": 2, "begins_with": 2, "contains": 2}
 _CONDITION_FUNCTIONS = {**_PREDICATES, "size": 1}
 _UPDATE_FUNCTIONS = {"if_not_exists": 2, "list_append": 2}
+_FUNCTION_ARITIES = {**_CONDITION_FUNCTIONS, **_UPDATE_FUNCTIONS}
 _PATH_FUNCTIONS = ("attribute_exists", "attribute_not_exists", "if_not_exists")
 _LOGICAL = ("OR", "AND", "NOT")
-_PRECEDENCE = {"OR": 1, "AND": 2, "NOT": 3, **dict.fromkeys((*COMPARATORS, "BETWEEN", "+", "-"), 4)}
+_ARITHMETIC = ("+", "-")
+_CONDITION_OPERATORS = (*COMPARATORS, "AND", "OR", "BETWEEN", "IN")
+_LOWEST_PRECEDENCE = 1
+_HIGHEST_PRECEDENCE = 4
+_PRECEDENCE = {
+    "OR": _LOWEST_PRECEDENCE,
+    "AND": 2,
+    "NOT": 3,
+    **dict.fromkeys((*COMPARATORS, "BETWEEN", *_ARITHMETIC), _HIGHEST_PRECEDENCE),
+}
+"""The precedence of each operator. Other pending entries (`(`, functions, IN and `_LOWER_BOUND`) stop a reduction."""
 _CONDITIONS = frozenset((*_LOGICAL, *COMPARATORS, "BETWEEN", "IN", *_PREDICATES))
+"""The operators and functions whose result is true or false."""
 _LOWER_BOUND = "BETWEEN without AND"
+"""The pending entry of a BETWEEN while its lower bound is read. The following AND turns it into BETWEEN."""
+_INDEX_DIGITS_MAX = 10
 
 
 class ExpressionError(Exception):
@@ -37,7 +51,8 @@ class ExpressionError(Exception):
 
 class _Parser:
     def __init__(self, text: str) -> None:
-        if (size := text_size(text)) > EXPRESSION_BYTES_MAX:
+        size = text_size(text)
+        if size > EXPRESSION_BYTES_MAX:
             raise ExpressionError(f"Expression size has exceeded the maximum allowed size; expression size: {size}")
         self.text = text
         self.matches = list(_TOKEN.finditer(text))
@@ -58,6 +73,14 @@ class _Parser:
     def lexeme(self) -> str:
         return self.tokens[self.position]
 
+    @property
+    def pending_op(self) -> str | None:
+        """The innermost pending operator, function or parenthesis, or None if there is none."""
+        if not self.pending:
+            return None
+        op, _ = self.pending[-1]
+        return op
+
     def syntax_error(self) -> ExpressionError:
         near = self.matches[max(self.position - 1, 0) : self.position + 2]
         text = self.text[near[0].start() : near[-1].end()]
@@ -67,9 +90,11 @@ class _Parser:
         self.first_error = self.first_error or message
 
     def accept(self, lexeme: str) -> bool:
-        found = self.lexeme == lexeme
-        self.position += found
-        return found
+        """Consumes the current token if it is `lexeme`, and returns whether it did."""
+        if self.lexeme != lexeme:
+            return False
+        self.position += 1
+        return True
 
     def expect(self, lexeme: str) -> None:
         if not self.accept(lexeme):
@@ -99,7 +124,8 @@ class _Parser:
                 path.append(self.name())
                 continue
             self.position += 1
-            if not (self.lexeme.isascii() and self.lexeme.isdigit() and len(self.lexeme) <= 10):
+            is_number = self.lexeme.isascii() and self.lexeme.isdigit()
+            if not is_number or len(self.lexeme) > _INDEX_DIGITS_MAX:
                 raise self.syntax_error()
             path.append(int(self.lexeme))
             self.position += 1
@@ -116,9 +142,13 @@ class _Parser:
         return Step("value", path=(lexeme,))
 
     def emit(self, op: str, arity: int) -> None:
+        """Checks the operands of an operator or function, and appends its instruction."""
         operands = self.results[-arity:]
+        needs_conditions = op in _LOGICAL  # All other operators and functions need values.
         for operand in operands:
-            if (operand in _CONDITIONS) == (op in _LOGICAL) and operand not in ("+", "-"):
+            is_condition = operand in _CONDITIONS
+            # A sum or difference can only be a whole expression, never an operand.
+            if is_condition == needs_conditions and operand not in _ARITHMETIC:
                 continue
             if operand not in _CONDITION_FUNCTIONS:
                 raise self.syntax_error()
@@ -127,7 +157,7 @@ class _Parser:
             self.defer(f"Operator or function requires a document path; operator or function: {op}")
         if op == "IN" and arity - 1 > IN_OPERANDS_MAX:
             self.defer(f"The IN operator is provided with too many operands; number of operands: {arity - 1}")
-        if (_CONDITION_FUNCTIONS.get(op) or _UPDATE_FUNCTIONS.get(op, arity)) != arity:
+        if op in _FUNCTION_ARITIES and arity != _FUNCTION_ARITIES[op]:
             self.defer(
                 "Incorrect number of operands for operator or function; "
                 f"operator or function: {op}, number of operands: {arity}"
@@ -137,17 +167,24 @@ class _Parser:
         self.operator_count += 1
 
     def reduce(self, precedence: int) -> None:
-        while self.pending and _PRECEDENCE.get(self.pending[-1][0], 0) >= precedence:
-            self.emit(*self.pending.pop())
+        """Emits the innermost pending operators that have at least the given precedence."""
+        while self.pending:
+            op, arity = self.pending[-1]
+            if op not in _PRECEDENCE or _PRECEDENCE[op] < precedence:
+                return
+            self.pending.pop()
+            self.emit(op, arity)
 
     def operand(self, is_update: bool) -> None:
         """Reads any prefix operators, parentheses and function names, and then one path or value."""
         while True:
             lexeme = self.lexeme
-            if lexeme == "(" or (lexeme.upper() == "NOT" and not is_update):
+            is_negation = not is_update and lexeme.upper() == "NOT"
+            precedes_parenthesis = self.tokens[self.position + 1] == "("
+            if lexeme == "(" or is_negation:
                 self.pending.append((lexeme.upper(), 1))
                 self.position += 1
-            elif self.tokens[self.position + 1] == "(" and lexeme[0] != "#" and _NAME.fullmatch(lexeme):
+            elif precedes_parenthesis and lexeme[0] != "#" and _NAME.fullmatch(lexeme):  # A function call.
                 if lexeme.upper() in _KEYWORDS:
                     raise self.syntax_error()
                 if lexeme not in _CONDITION_FUNCTIONS and lexeme not in _UPDATE_FUNCTIONS:
@@ -164,38 +201,43 @@ class _Parser:
                 return
 
     def close_parentheses(self) -> None:
-        closed_group = False
+        """Reads closing parentheses. Each ends a group, or the arguments of a function or of IN."""
+        has_just_closed_group = False
         while self.lexeme == ")":
-            emitted = len(self.steps)
-            self.reduce(1)
-            if not self.pending or self.pending[-1][0] == _LOWER_BOUND:
+            steps_before = len(self.steps)
+            self.reduce(_LOWEST_PRECEDENCE)
+            if self.pending_op in (None, _LOWER_BOUND):
                 raise self.syntax_error()
             op, arity = self.pending.pop()
-            if op != "(":
+            is_group = op == "("
+            has_own_operator = len(self.steps) > steps_before
+            if not is_group:
                 self.emit(op, arity)
-            elif closed_group and emitted == len(self.steps):
+            elif has_just_closed_group and not has_own_operator:  # The group contains only a group: `((a = b))`.
                 self.defer("The expression has redundant parentheses;")
-            closed_group = op == "("
+            has_just_closed_group = is_group
             self.position += 1
 
     def infix(self, is_update: bool) -> bool:
         """Reads a binary operator or a comma between arguments. Returns False at the end of the expression."""
         lexeme = self.lexeme.upper()
+        operators = _ARITHMETIC if is_update else _CONDITION_OPERATORS
         if lexeme == ",":
-            self.reduce(1)
+            self.reduce(_LOWEST_PRECEDENCE)
             if not self.pending:
                 return False
             op, arity = self.pending.pop()
             if op in ("(", _LOWER_BOUND):
                 raise self.syntax_error()
             self.pending.append((op, arity + 1))
-        elif lexeme not in (("+", "-") if is_update else (*COMPARATORS, "AND", "OR", "BETWEEN", "IN")):
+        elif lexeme not in operators:
             return False
-        elif lexeme == "AND" and self.pending and self.pending[-1][0] == _LOWER_BOUND:
+        elif lexeme == "AND" and self.pending_op == _LOWER_BOUND:  # This AND separates the bounds of BETWEEN.
             self.pending[-1] = ("BETWEEN", 3)
         else:
-            self.reduce(_PRECEDENCE.get(lexeme, 4))
-            self.pending.append((_LOWER_BOUND if lexeme == "BETWEEN" else lexeme, 2))
+            self.reduce(_HIGHEST_PRECEDENCE if lexeme == "IN" else _PRECEDENCE[lexeme])
+            op = _LOWER_BOUND if lexeme == "BETWEEN" else lexeme
+            self.pending.append((op, 2))
         self.position += 1
         if lexeme == "IN":
             self.expect("(")
@@ -209,8 +251,10 @@ class _Parser:
             self.close_parentheses()
             if not self.infix(is_update):
                 break
-        self.reduce(1)
-        if self.pending or not (is_update or self.results[0] in _CONDITIONS):
+        self.reduce(_LOWEST_PRECEDENCE)
+        if self.pending:  # A parenthesis is still open, or BETWEEN lacks its AND.
+            raise self.syntax_error()
+        if not is_update and self.results[0] not in _CONDITIONS:
             raise self.syntax_error()
         return tuple(self.steps)
 
@@ -219,7 +263,9 @@ class _Parser:
         if clause == "SET":
             self.expect("=")
             return Action(clause, path, self.expression(is_update=True))
-        return Action(clause, path, () if clause == "REMOVE" else (self.placeholder(),))
+        if clause == "REMOVE":
+            return Action(clause, path)
+        return Action(clause, path, (self.placeholder(),))
 
 
 def _weigh_expression(text: str) -> int:

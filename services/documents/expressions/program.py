@@ -57,17 +57,30 @@ def count_copies(action: Action) -> int:
 def join(op: str, programs: list[Program]) -> Program:
     """Combines conditions with AND or OR. The empty program is the condition that is always true."""
     steps = [step for program in programs for step in program]
-    return (*steps, *[Step(op, 2)] * (len(programs) - 1))
+    operators = [Step(op, 2)] * (len(programs) - 1)
+    return (*steps, *operators)
 
 
 def conjuncts(program: Program) -> list[Program]:
     """Splits a condition at its outermost AND operators."""
-    if program and program[-1].op != "AND":
+    if not program:
+        return []
+    if program[-1].op != "AND":
         return [program]
+    # Each entry describes a subexpression: the position of its first step, and the bounds of its conjuncts.
     stack: list[tuple[int, list[tuple[int, int]]]] = []
     for position, step in enumerate(program):
-        operands = stack[len(stack) - step.arity :]
-        del stack[len(stack) - step.arity :]
-        start = operands[0][0] if operands else position
-        stack.append((start, operands[0][1] + operands[1][1] if step.op == "AND" else [(start, position + 1)]))
-    return [program[start:end] for start, end in stack[0][1]] if stack else []
+        first_operand = len(stack) - step.arity
+        operands = stack[first_operand:]
+        del stack[first_operand:]
+        start = position
+        if operands:
+            start, _ = operands[0]
+        if step.op == "AND":
+            (_, left_bounds), (_, right_bounds) = operands
+            bounds = left_bounds + right_bounds
+        else:
+            bounds = [(start, position + 1)]
+        stack.append((start, bounds))
+    _, bounds = stack[0]
+    return [program[start:end] for start, end in bounds]

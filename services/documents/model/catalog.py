@@ -56,12 +56,15 @@ class ChangeTable(Struct, frozen=True, omit_defaults=True):
     @property
     def has_settings(self) -> bool:
         created = self.create_index.settings if self.create_index else NO_SETTINGS
-        return any(each != NO_SETTINGS for each in (self.settings, created, *self.index_settings.values()))
+        return any(settings != NO_SETTINGS for settings in (self.settings, created, *self.index_settings.values()))
 
 
 def policy_revision(policy: str) -> str:
     """Returns the revision ID of a resource policy. An empty policy has the ID that means "no policy" in requests."""
-    return str(int.from_bytes(blake2b(policy.encode(), digest_size=8).digest())) if policy else "NO_POLICY"
+    if not policy:
+        return "NO_POLICY"
+    digest = blake2b(policy.encode(), digest_size=8).digest()
+    return str(int.from_bytes(digest))
 
 
 def _identifier(seed: bytes, name: str) -> bytes:
@@ -73,7 +76,9 @@ def _identifier(seed: bytes, name: str) -> bytes:
 def new_table(request: CreateTable, seed: bytes, now_ms: int, stream_label: str) -> Table:
     """Returns the table with IDs that derive from the random `seed`."""
     table = request.table
-    indexes = tuple(each if each.is_local else replace(each, id=_identifier(seed, each.name)) for each in table.indexes)
+    indexes = tuple(
+        index if index.is_local else replace(index, id=_identifier(seed, index.name)) for index in table.indexes
+    )
     label = stream_label if table.stream_view else None
     return replace(table, id=_identifier(seed, ""), indexes=indexes, created_ms=now_ms, stream_label=label)
 
@@ -101,7 +106,8 @@ def check_table(table: Table) -> None:
                 "when BillingMode is PAY_PER_REQUEST"
             )
     for kind, is_local, limit in (("Local", True, LOCAL_INDEXES_MAX), ("Global", False, GLOBAL_INDEXES_MAX)):
-        if sum(index.is_local == is_local for index in table.indexes) > limit:
+        count = sum(1 for index in table.indexes if index.is_local == is_local)
+        if count > limit:
             raise invalid_parameter(f"{kind}SecondaryIndex count exceeds the per-table limit of {limit}")
     if sum(len(index.included) for index in table.indexes) > INCLUDED_ATTRIBUTES_MAX:
         raise invalid_parameter(
@@ -116,16 +122,16 @@ def check_table(table: Table) -> None:
 
 def _change_billing(table: Table, change: ChangeTable) -> Table:
     if change.billing_mode == "PAY_PER_REQUEST":
-        return replace(table, throughput=None, indexes=tuple(replace(each, throughput=None) for each in table.indexes))
+        indexes = tuple(replace(index, throughput=None) for index in table.indexes)
+        return replace(table, throughput=None, indexes=indexes)
     if change.throughput is None:
         if change.billing_mode and table.throughput is None:
             raise invalid_parameter("ProvisionedThroughput must be specified when BillingMode is PROVISIONED")
         return table
     if table.throughput is None and not change.billing_mode:
         raise invalid_parameter(ON_DEMAND_WITH_THROUGHPUT)
-    if change.throughput == table.throughput and not (
-        change.create_index or change.delete_index or change.index_throughput
-    ):
+    changes_indexes = change.create_index or change.delete_index or change.index_throughput
+    if change.throughput == table.throughput and not changes_indexes:
         raise invalid(
             "The provisioned throughput for the table will not change. The requested value equals the current value."
         )
@@ -134,7 +140,10 @@ def _change_billing(table: Table, change: ChangeTable) -> Table:
 
 def _change_indexes(table: Table, change: ChangeTable, seed: bytes) -> Table:
     indexes = {index.name: index for index in table.indexes}
-    for name in (*change.index_throughput, *filter(None, [change.delete_index])):
+    named_indexes = list(change.index_throughput)
+    if change.delete_index:
+        named_indexes.append(change.delete_index)
+    for name in named_indexes:
         if name not in indexes or indexes[name].is_local:
             raise not_found(f"Index: {name} not found")
     if change.create_index and any(index.status != "ACTIVE" for index in table.indexes):
@@ -159,7 +168,8 @@ def _change_ttl(table: Table, attribute: str, enabled: bool) -> Table:
         raise invalid(
             f"TimeToLive is active on a different AttributeName: current AttributeName is {table.ttl_attribute}"
         )
-    if enabled == (table.ttl_attribute is not None):
+    is_enabled_now = table.ttl_attribute is not None
+    if enabled == is_enabled_now:
         raise invalid(f"TimeToLive is already {'enabled' if enabled else 'disabled'}")
     return replace(table, ttl_attribute=attribute if enabled else None)
 
@@ -170,18 +180,21 @@ def change_table(table: Table, change: ChangeTable, seed: bytes, stream_label: s
     A new index has the status CREATING and a deleted index has the status DELETING. The service completes both.
     """
     try:
-        table = _change_indexes(_change_billing(table, change), change, seed)
+        table = _change_billing(table, change)
+        table = _change_indexes(table, change, seed)
         if change.ttl is not None:
             table = _change_ttl(table, *change.ttl)
         if change.stream_enabled is not None:
-            if change.stream_enabled == (table.stream_view is not None):
+            has_stream = table.stream_view is not None
+            if change.stream_enabled == has_stream:
                 state = "already has an enabled stream" if change.stream_enabled else "has no stream to disable"
                 raise invalid(f"Table {state}: TableName: {table.name}")
             label = stream_label if change.stream_enabled else table.stream_label
             table = replace(table, stream_view=change.stream_view, stream_label=label)
         if change.deletion_protection is not None:
             table = replace(table, deletion_protection=change.deletion_protection)
-        tags = {key: value for key, value in {**table.tags, **change.tags}.items() if value is not None}
+        merged_tags = {**table.tags, **change.tags}
+        tags = {key: value for key, value in merged_tags.items() if value is not None}
         table = replace(table, tags=tags, table_class=change.table_class or table.table_class)
         table = replace(table, settings=table.settings.updated(change.settings))
         check_table(table)

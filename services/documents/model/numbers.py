@@ -9,7 +9,7 @@ DIGITS_MAX = 38
 EXPONENT_MAX = 125
 EXPONENT_MIN = -130
 _EXPONENT_DIGITS_MAX = 9
-_NUMBER = re.compile(r"([+-]?)([0-9]*)(?:\.([0-9]*))?(?:[eE]([+-]?)([0-9]+))?")
+_NUMBER = re.compile(r"([+-]?)(?P<whole>[0-9]*)(?:\.(?P<fraction>[0-9]*))?(?:[eE]([+-]?)([0-9]+))?")
 _CANONICAL_FRACTION = re.compile(r"-?(?:0|[1-9][0-9]*+)\.[0-9]*[1-9]")
 _EXACT = Context(prec=EXPONENT_MAX - EXPONENT_MIN + 2 * DIGITS_MAX)
 """The precision at which the sum of any two valid numbers is exact."""
@@ -19,23 +19,29 @@ _COMPLEMENT = bytes.maketrans(b"0123456789", b"9876543210")
 def _split(text: str) -> tuple[bool, str, int]:
     """Returns whether the number is negative, its significant digits, and the exponent of its first digit."""
     match = _NUMBER.fullmatch(text)
-    if match is None or not (match[2] or match[3]):
+    if match is None or not (match["whole"] or match["fraction"]):
         raise invalid(f"The parameter cannot be converted to a numeric value: {text[:256]}")
     sign, whole, fraction, exponent_sign, exponent_digits = match.groups("")
     digits = (whole + fraction).lstrip("0")
     if not digits:
         return False, "", 0
     # Truncation keeps a huge exponent out of range without the cost of converting it.
-    shift = int(exponent_sign + (exponent_digits.lstrip("0")[:_EXPONENT_DIGITS_MAX] or "0"))
-    return sign == "-", digits.rstrip("0"), len(digits) - len(fraction) - 1 + shift
+    exponent_digits = exponent_digits.lstrip("0")[:_EXPONENT_DIGITS_MAX] or "0"
+    shift = int(exponent_sign + exponent_digits)
+    whole_digit_count = len(digits) - len(fraction)  # It is negative if zeros follow the point, as in 0.001.
+    exponent = whole_digit_count - 1 + shift
+    return sign == "-", digits.rstrip("0"), exponent
 
 
 def normalize_number(text: str) -> str:
     """Returns the canonical form, which has no exponent and no redundant zeros."""
-    if len(text) <= DIGITS_MAX and (
-        (text[0] != "0" or text == "0") and text.isascii() if text.isdigit() else _CANONICAL_FRACTION.fullmatch(text)
-    ):
-        return text
+    if len(text) <= DIGITS_MAX:  # Most numbers are already canonical.
+        if text.isdigit():
+            has_leading_zero = text[0] == "0" and text != "0"
+            if text.isascii() and not has_leading_zero:
+                return text
+        elif _CANONICAL_FRACTION.fullmatch(text):
+            return text
     negative, digits, exponent = _split(text)
     if not digits:
         return "0"
@@ -68,9 +74,17 @@ def number_size(number: str) -> int:
 
 
 def encode_number(number: str) -> bytes:
-    """Returns a prefix-free encoding of a canonical number whose byte order is the numeric order."""
-    if number.isdigit() and number != "0":
-        return b"\x03%c%b\x00" % (len(number) - 1 - EXPONENT_MIN, number.rstrip("0").encode())
+    """Returns a prefix-free encoding of a canonical number whose byte order is the numeric order.
+
+    | number | encoding |
+    |---|---|
+    | negative | 0x01, EXPONENT_MAX minus the exponent, the nines' complement of the digits, 0xFF |
+    | zero | 0x02 |
+    | positive | 0x03, the exponent minus EXPONENT_MIN, the digits, 0x00 |
+    """
+    if number.isdigit() and number != "0":  # A positive integer needs no parsing.
+        exponent = len(number) - 1
+        return b"\x03%c%b\x00" % (exponent - EXPONENT_MIN, number.rstrip("0").encode())
     negative, digits, exponent = _split(number)
     if not digits:
         return b"\x02"

@@ -137,17 +137,19 @@ class BatchGet(Struct, frozen=True):
 
     def response(self, items: Sequence[bytes | None]) -> Response:
         """Returns the response for the results of `select` for the first keys. The other keys are unprocessed."""
-        found: dict[str, list[Any]] = {get.requested_name: [] for get in self.gets}
+        items_by_table: dict[str, list[Any]] = {get.requested_name: [] for get in self.gets}
         unprocessed: Response = {}
         usages = []
         for get, stored in zip(self.gets, items, strict=False):
             usages.append(get.usage(stored))
             if stored is not None:
-                found[get.requested_name].append(raw_item(stored))
+                items_by_table[get.requested_name].append(raw_item(stored))
         for get in self.gets[len(items) :]:
             name = get.requested_name
-            unprocessed.setdefault(name, {**self.parameters[name], "Keys": []})["Keys"].append(get.key_attributes)
-        response: Response = {"Responses": found, "UnprocessedKeys": unprocessed}
+            if name not in unprocessed:
+                unprocessed[name] = {**self.parameters[name], "Keys": []}
+            unprocessed[name]["Keys"].append(get.key_attributes)
+        response: Response = {"Responses": items_by_table, "UnprocessedKeys": unprocessed}
         if self.capacity != "NONE":
             response["ConsumedCapacity"] = consumed_capacity(self.capacity, usages)
         return response
@@ -162,7 +164,7 @@ class TransactGet(Struct, frozen=True):
     def response(self, items: Sequence[bytes | None]) -> Response:
         """Returns the response for the results of `select`."""
         pairs = list(zip(self.gets, items, strict=True))
-        response: Response = {"Responses": [{} if each is None else {"Item": raw_item(each)} for each in items]}
+        response: Response = {"Responses": [{} if item is None else {"Item": raw_item(item)} for item in items]}
         if self.capacity != "NONE":
             usages = [get.usage(item) for get, item in pairs]
             response["ConsumedCapacity"] = consumed_capacity(self.capacity, usages, "Read")
@@ -190,19 +192,22 @@ class WriteItems(Struct, frozen=True):
         response: Response = {} if self.atomic else {"UnprocessedItems": {}}
         if self.has_statements:
             response["Responses"] = []
-        if self.capacity != "NONE" and self.atomic and not images:
-            response["ConsumedCapacity"] = consumed_capacity(
-                self.capacity, map(WriteItem.read_usage, self.writes), "Read"
-            )
-        elif self.capacity != "NONE":
-            pairs = zip(self.writes, images or [(None, None)] * len(self.writes), strict=True)
-            usages = [each.usage(*pair) for each, pair in pairs]
-            response["ConsumedCapacity"] = consumed_capacity(self.capacity, usages, "Write" if self.atomic else "")
+        if self.capacity != "NONE":
+            response["ConsumedCapacity"] = self._consumed_capacity(images)
         if self.collection_metrics:
-            for each in self.writes:
-                if metrics := each.metrics():
-                    response.setdefault("ItemCollectionMetrics", {}).setdefault(each.requested_name, []).append(metrics)
+            for write in self.writes:
+                if metrics := write.metrics():
+                    metrics_by_table = response.setdefault("ItemCollectionMetrics", {})
+                    metrics_by_table.setdefault(write.requested_name, []).append(metrics)
         return response
+
+    def _consumed_capacity(self, images: Sequence[Images]) -> list[Response]:
+        if self.atomic and not images:
+            return consumed_capacity(self.capacity, map(WriteItem.read_usage, self.writes), "Read")
+        if not images:
+            images = [(None, None)] * len(self.writes)
+        usages = [write.usage(old, new) for write, (old, new) in zip(self.writes, images, strict=True)]
+        return consumed_capacity(self.capacity, usages, "Write" if self.atomic else "")
 
 
 class RangeRead(Struct, frozen=True):
@@ -235,9 +240,11 @@ class Page:
         self._items: list[Any] = []
         self._count = self._scanned = self._size = self._stored_bytes = 0
         self._last: bytes | None = None
+        """The entry at which the page became full, or None if it is not full."""
         self._paths = read.columns or read.projection
         self._select = select_columns if read.columns else project
         self._steps = len(read.filter) + sum(map(len, self._paths))
+        """The number of evaluation steps per entry. It is 0 if entries need no decoding."""
         self._constant_bytes = constant_bytes(read.filter) if read.filter else 0
         self._work_us = 0
         self.is_full = False
@@ -248,13 +255,17 @@ class Page:
         self._scanned += 1
         self._size += stored_size(stored)
         self._stored_bytes += len(stored)
-        item = decode_item(stored) if self._steps else {}
-        cost_us = READ_US + (evaluation_cost_us(self._steps, len(stored) + self._constant_bytes) if self._steps else 0)
+        item = {}
+        cost_us = READ_US
+        if self._steps:
+            item = decode_item(stored)
+            cost_us += evaluation_cost_us(self._steps, len(stored) + self._constant_bytes)
         self._work_us += cost_us
         if not read.filter or matches(read.filter, item):
             self._count += 1
             if not read.count_only:
-                self._items.append(Raw(encode(self._select(item, self._paths))) if self._paths else raw_item(stored))
+                returned = Raw(encode(self._select(item, self._paths))) if self._paths else raw_item(stored)
+                self._items.append(returned)
         is_large = self._size >= PAGE_BYTES_MAX or self._stored_bytes >= PAGE_STORED_BYTES_MAX
         if self._scanned == read.limit or is_large or self._work_us >= PAGE_WORK_US_MAX:
             self._last = stored
@@ -268,7 +279,9 @@ class Page:
             return units
         ((start, end),) = read.ranges
         if self._last is None:
-            last = (int.from_bytes(end.ljust(ROUTING_BYTES, b"\0")) - 1).to_bytes(ROUTING_BYTES)
+            # The scan has reached the end of its range, so it has visited the routing key just before `end`.
+            end_number = int.from_bytes(end.ljust(ROUTING_BYTES, b"\0"))
+            last = (end_number - 1).to_bytes(ROUTING_BYTES)
         else:
             last = storage_key(read.table, decode_item(self._last), read.index)
         return max(units, scan_units_min(read.table, start, last, consistent=read.consistent))

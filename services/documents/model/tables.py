@@ -100,8 +100,8 @@ class Table(Struct, frozen=True, omit_defaults=True):
 
 def key_attributes(table: Table, index: Index | None = None) -> tuple[KeyAttribute, ...]:
     """Returns the attributes that identify an entry of the table or of the index."""
-    own = table.partition + table.sort
-    return own if index is None else tuple(dict.fromkeys(own + index.partition + index.sort))
+    primary_key = table.partition + table.sort
+    return primary_key if index is None else tuple(dict.fromkeys(primary_key + index.partition + index.sort))
 
 
 def key_of(table: Table, item: Item, index: Index | None = None) -> Item:
@@ -130,7 +130,8 @@ def storage_key(table: Table, item: Item, index: Index | None = None) -> bytes:
     prefix = entry_prefix(table, index, item)
     if index is None:
         return prefix + _encode(table.sort, item)
-    return prefix + _encode(index.sort + (table.sort if index.is_local else table.partition + table.sort), item)
+    primary_key_rest = table.sort if index.is_local else table.partition + table.sort
+    return prefix + _encode(index.sort + primary_key_rest, item)
 
 
 def checked_key(table: Table, item: Item) -> bytes | None:
@@ -143,7 +144,8 @@ def checked_key(table: Table, item: Item) -> bytes | None:
         component = encode_component(value)
         if len(component) > SORT_KEY_BYTES_MAX:
             return None
-        key = key + component if key else partition_prefix(table.id, component)
+        is_partition_key = not key  # A table has one partition attribute, which comes first.
+        key = partition_prefix(table.id, component) if is_partition_key else key + component
     return key
 
 
@@ -218,8 +220,12 @@ def index_entry(table: Table, index: Index, image: Image | None) -> tuple[bytes,
         return None
     item = image.attributes
     for keys, limit in ((index.partition, PARTITION_KEY_BYTES_MAX), (index.sort, SORT_KEY_BYTES_MAX)):
-        if not all(key.type in item.get(key.name, ()) and 0 < value_size(item[key.name]) <= limit for key in keys):
-            return None
+        for key in keys:
+            value = item.get(key.name)
+            if value is None or key.type not in value:
+                return None
+            if not 0 < value_size(value) <= limit:
+                return None
     names = projected_names(table, index)
     entry = image.stored if names is None else encode_item({name: item[name] for name in names if name in item})
     return storage_key(table, item, index), entry
@@ -230,8 +236,11 @@ def index_changes(table: Table, index: Index, old: Image | None, new: Image | No
     before = index_entry(table, index, old)
     after = index_entry(table, index, new)
     changes: list[tuple[bytes, bytes | None]] = []
-    if before is not None and (after is None or after[0] != before[0]):
-        changes.append((before[0], None))
+    if before is not None:
+        old_key, _ = before
+        new_key, _ = after or (None, None)
+        if new_key != old_key:
+            changes.append((old_key, None))
     if after is not None and after != before:
         changes.append(after)
     return changes

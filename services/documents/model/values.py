@@ -53,7 +53,8 @@ def text_size(text: str) -> int:
 
 def binary_size(encoded: str) -> int:
     """Returns the number of bytes that canonical base64 text represents."""
-    return len(encoded) // 4 * 3 - encoded[-2:].count("=")
+    padding = encoded[-2:].count("=")
+    return len(encoded) // 4 * 3 - padding
 
 
 @memoize(4, weigh=lambda content: 2 * len(content))
@@ -90,7 +91,12 @@ class Normalizer:
     __slots__ = ("_digits", "_digits_max", "_remaining_bytes")
 
     def __init__(self) -> None:
-        self._digits = self._digits_max = self._remaining_bytes = 0
+        self._digits = 0
+        """The total length of the request's canonical numbers so far."""
+        self._digits_max = 0
+        """The value of `_digits` above which the current item or value is too large to store."""
+        self._remaining_bytes = 0
+        """ITEM_BYTES_MAX minus a lower bound on the size of the current item or value so far."""
 
     def item(self, raw: dict[str, Any]) -> Item:
         """Returns the canonical form of a decoded JSON item or key. The caller checks the exact size."""
@@ -112,7 +118,8 @@ class Normalizer:
     def _number(self, text: str) -> str:
         number = normalize_number(text)
         self._digits += len(number)
-        self._remaining_bytes -= number_size(number) - 1 if len(number) > 4 else 0
+        if len(number) > 4:  # A short number is not worth measuring for a lower bound.
+            self._remaining_bytes -= number_size(number) - 1
         if self._remaining_bytes < 0 or self._digits > self._digits_max:
             raise invalid(ITEM_TOO_LARGE)
         if self._digits > REQUEST_DIGITS_MAX:
@@ -125,7 +132,12 @@ class Normalizer:
         self._count(len(members))
         if any(type(member) is not str for member in members):
             raise malformed(f"A member of a set of type {kind} is not a string")
-        unique = set(members if kind == "SS" else map(self._number if kind == "NS" else _normalize_binary, members))
+        if kind == "SS":
+            unique = set(members)
+        elif kind == "NS":
+            unique = set(map(self._number, members))
+        else:
+            unique = set(map(_normalize_binary, members))
         if len(unique) != len(members):
             raise invalid_parameter(f"Input collection [{', '.join(members)[:1024]}] contains duplicates.")
         return make_set(kind, unique)
@@ -135,6 +147,7 @@ class Normalizer:
         for name in raw:
             if not name:
                 raise invalid_parameter("Empty attribute name")
+            # A character has at most 4 bytes, so a short name need not be measured.
             if len(name) > NAME_BYTES_MAX // 4 and text_size(name) > NAME_BYTES_MAX:
                 raise invalid_parameter("Attribute name is too large, must be less than 65536 bytes")
         item = {}
@@ -145,7 +158,7 @@ class Normalizer:
     def _value(self, raw: Any, depth: int) -> Value:
         if depth > DEPTH_MAX:
             raise invalid(TOO_DEEP)
-        if type(raw) is dict and len(raw) == 1:
+        if type(raw) is dict and len(raw) == 1:  # A fast path for the most common types.
             if type(raw.get("S")) is str or type(raw.get("BOOL")) is bool:
                 return raw
             number = raw.get("N")
@@ -189,11 +202,15 @@ def value_size(value: Value) -> int:
     ((kind, content),) = value.items()
     if kind in _SCALAR_SIZES:
         return _SCALAR_SIZES[kind](content)
+    # A map or a list has an overhead of 3 bytes, and of 1 byte per element.
     if kind == "M":
         return 3 + len(content) + item_size(content)
     if kind == "L":
         return 3 + len(content) + sum(map(value_size, content))
-    return sum(map(_SCALAR_SIZES[kind[0]], content)) if kind in SET_TYPES else 1
+    if kind in SET_TYPES:
+        member_kind = kind[0]
+        return sum(map(_SCALAR_SIZES[member_kind], content))
+    return 1  # BOOL or NULL.
 
 
 def item_size(item: Item) -> int:
@@ -202,8 +219,10 @@ def item_size(item: Item) -> int:
     for value in item.values():
         if "S" in value:
             size += text_size(value["S"])
+        elif "N" in value:
+            size += number_size(value["N"])
         else:
-            size += number_size(value["N"]) if "N" in value else value_size(value)
+            size += value_size(value)
     return size
 
 

@@ -48,7 +48,8 @@ def evaluate(write: Write, table: Table, old: bytes | None) -> bytes | RequestEr
         return write.item
     try:
         after = apply_update(write.actions, before or decode_item(write.item))
-        check_index_keys(table, {name: value for name, value in after.items() if before.get(name) != value})
+        changed = {name: value for name, value in after.items() if before.get(name) != value}
+        check_index_keys(table, changed)
     except RequestError as error:
         return error
     if after == before:
@@ -78,16 +79,17 @@ def is_idempotent(write: Write) -> bool:
 
     def accumulates(action: Action) -> bool:
         if action.op == "SET":
-            return any(step.op in ("+", "-", "list_append") for step in action.operand) and reads_written(
-                action.operand
-            )
+            combines_values = any(step.op in ("+", "-", "list_append") for step in action.operand)
+            return combines_values and reads_written(action.operand)
         if action.op == "ADD":
             return any(step.value and ("N" in step.value or "L" in step.value) for step in action.operand)
         return action.op == "REMOVE" and isinstance(action.path[-1], int)
 
     # A condition rejects the repetition only if the write can make it false. A bound, such as `stock >= :n`, need not.
     guards = (part for part in conjuncts(write.condition) if part[-1].op not in _WEAK_CONDITIONS)
-    return not any(map(accumulates, write.actions)) or any(map(reads_written, guards))
+    if not any(map(accumulates, write.actions)):
+        return True
+    return any(map(reads_written, guards))
 
 
 def if_present(write: Write, table: Table) -> Write:

@@ -114,15 +114,21 @@ async def _read_item(client: DynamoDb, table: str, key: dict[str, Any]) -> dict[
 async def get_item(context: CallContext, asked: OfItem) -> _ItemDetails:
     """Returns a whole item, with the key first and one attribute on each line."""
     key = _parse(asked.key)
-    if (item := await _read_item(DynamoDb(context), asked.table, key)) is None:
+    item = await _read_item(DynamoDb(context), asked.table, key)
+    if item is None:
         raise HttpError(404, "the item does not exist")
     return await asyncio.to_thread(_describe_item, key, item)
 
 
 def _describe_item(key: dict[str, Any], item: dict[str, Any]) -> _ItemDetails:
-    pairs = list((key | dict(sorted(item.items()))).items())
-    lines = ",\n".join(f"  {json.dumps({name: value}, ensure_ascii=False)[1:-1]}" for name, value in pairs)
-    attributes = [(shorten(name), next(iter(v)), shorten(format_value(v))) for name, v in pairs[:ATTRIBUTES_MAX]]
+    key_first = key | dict(sorted(item.items()))
+    pairs = list(key_first.items())
+    members = [json.dumps({name: value}, ensure_ascii=False)[1:-1] for name, value in pairs]  # Without the braces.
+    lines = ",\n".join(f"  {member}" for member in members)
+    attributes = []
+    for name, value in pairs[:ATTRIBUTES_MAX]:
+        kind = next(iter(value))
+        attributes.append((shorten(name), kind, shorten(format_value(value))))
     title = ", ".join(value for _, _, value in attributes[: len(key)])
     return _ItemDetails(title, f"{{\n{lines}\n}}", attributes, len(pairs))
 
@@ -131,7 +137,7 @@ async def create_item(context: CallContext, asked: CreateItem) -> str:
     """Stores an item unless its key exists, and returns its ID."""
     client = DynamoDb(context)
     item = await _parse_item(asked.text)
-    table = (await read_indexes(client, asked.table))[0]
+    table, *_ = await read_indexes(client, asked.table)
     expected = {table.key_names[0]: {"Exists": False}}
     conflict = "an item with this key already exists"
     await _write_if_expected(client, "PutItem", conflict, TableName=asked.table, Item=item, Expected=expected)
@@ -145,7 +151,8 @@ async def update_item(context: CallContext, asked: UpdateItem) -> None:
     new = await _parse_item(asked.text)
     if any(name not in old or new.get(name) != old[name] for name in key):
         raise HttpError(400, "the key of an item cannot be changed; create a new item instead")
-    if not (changed := [name for name in old | new if old.get(name) != new.get(name)]):
+    changed = [name for name in old | new if old.get(name) != new.get(name)]
+    if not changed:
         return
     updates = {name: {"Action": "PUT", "Value": new[name]} if name in new else {"Action": "DELETE"} for name in changed}
     expected = {name: {"Value": old[name]} if name in old else {"Exists": False} for name in (*key, *changed)}
@@ -161,7 +168,8 @@ async def delete_item(context: CallContext, asked: DeleteItem) -> None:
     client = DynamoDb(context)
     key = _parse(asked.key)
     seen = await _parse_item(asked.original)
-    if await _read_item(client, asked.table, key) not in (seen, None):  # The condition rejects a missing item.
+    current = await _read_item(client, asked.table, key)
+    if current is not None and current != seen:  # The condition rejects a missing item.
         raise HttpError(409, _CHANGED)
     expected = {name: {"Value": value} for name, value in list(seen.items())[:EXPECTED_ATTRIBUTES_MAX]}
     fields = {"TableName": asked.table, "Key": key, "Expected": expected}
