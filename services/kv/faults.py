@@ -41,7 +41,7 @@ _LINEARIZABLE_READS = frozenset(("Range", "RangeStream", "Txn", "Leader"))
 _HANDSHAKES_AND_HEARTBEATS = frozenset(
     ("Authenticate", "AuthStatus", "Status", "Alarm", "MemberList", "LeaseKeepAlive")
 )
-_OWN_KINDS: dict[str, set[FaultKind]] = {"Watch": {COMPACTED}, "Range": {STALE}}
+_EXTRA_KINDS_BY_OPERATION: dict[str, set[FaultKind]] = {"Watch": {COMPACTED}, "Range": {STALE}}
 
 
 class EtcdFaultSupport(GrpcFaultSupport):
@@ -53,7 +53,7 @@ class EtcdFaultSupport(GrpcFaultSupport):
         self._calls = calls
 
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:
-        return super().kinds(operation).union(_OWN_KINDS.get(operation.name, ()))
+        return super().kinds(operation).union(_EXTRA_KINDS_BY_OPERATION.get(operation.name, ()))
 
     def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
         proposes = operation.is_write and operation.name not in _STREAMS
@@ -79,7 +79,9 @@ class EtcdFaultSupport(GrpcFaultSupport):
         message = cast(GrpcRequest, request).subject
         if kind == STALE:
             return isinstance(message, pb.RangeRequest) and message.serializable and message.revision <= 0
-        return (kind == COMPACTED) == isinstance(message, pb.WatchRequest)
+        if isinstance(message, pb.WatchRequest):
+            return kind == COMPACTED
+        return kind != COMPACTED
 
     def is_worth_exploring(self, request: ClientRequest, kind: FaultKind) -> bool:
         name = request.operation.name
@@ -90,10 +92,14 @@ class EtcdFaultSupport(GrpcFaultSupport):
             return kind in (ERROR, COMPACTED)
         if kind == STALE:
             return self._stale_revision(cast(pb.RangeRequest, message)) is not None
-        if request.operation.is_write and not (isinstance(message, pb.TxnRequest) and _only_reads(message)):
-            return True
-        is_local = isinstance(message, pb.RangeRequest) and message.serializable
-        return kind in (DROP_RESPONSE if is_local else ERROR, DELAY_RESPONSE)
+        if request.operation.is_write:
+            is_read_only_txn = isinstance(message, pb.TxnRequest) and _only_reads(message)
+            if not is_read_only_txn:
+                return True
+        is_serializable_read = isinstance(message, pb.RangeRequest) and message.serializable
+        if is_serializable_read:
+            return kind in (DROP_RESPONSE, DELAY_RESPONSE)
+        return kind in (ERROR, DELAY_RESPONSE)
 
     def is_idempotent(self, request: ClientRequest) -> bool:
         message = cast(GrpcRequest, request).subject
@@ -113,7 +119,8 @@ class EtcdFaultSupport(GrpcFaultSupport):
         return 0.0
 
     def execute(self, request: GrpcRequest, fault: Fault, context: CallContext) -> Awaitable[object]:
-        return self._calls.with_error_mapping(partial(self._read_stale, fault))(request.subject, context)
+        handler = self._calls.with_error_mapping(partial(self._read_stale, fault))
+        return handler(request.subject, context)
 
     async def _read_stale(self, fault: Fault, request: pb.RangeRequest) -> bytes:
         """Responds as a member that has not yet applied the last change of the range."""
@@ -132,12 +139,14 @@ class EtcdFaultSupport(GrpcFaultSupport):
         """Returns the revision before the last change of a range, or None if the history has no such revision."""
         store = self._calls.machine.store
         low, high = key_range(request.key, request.range_end)
-        histories = chain.from_iterable(
-            islice(keys.items(low, high), STALE_KEYS_MAX) for keys in (store.live, store.dead)
-        )
-        revision = max((history.mod_revision for _, history in histories), default=0) - 1
-        return revision if revision >= max(1, store.compact_revision) else None
+        last_change = 0
+        for index in (store.live, store.dead):
+            for _, history in islice(index.items(low, high), STALE_KEYS_MAX):
+                last_change = max(last_change, history.mod_revision)
+        revision = last_change - 1
+        oldest_readable = max(1, store.compact_revision)
+        return revision if revision >= oldest_readable else None
 
 
 def _only_reads(request: pb.TxnRequest) -> bool:
-    return all(each.HasField("request_range") for each in chain(request.success, request.failure))
+    return all(operation.HasField("request_range") for operation in chain(request.success, request.failure))

@@ -118,24 +118,29 @@ class KvService(ReplicatedService[KvConfig]):
         calls.full_members = self.full_disks.members
         calls.disk_full_reason = lambda: self.full_disks.reject_reason
         calls.reachable_members = self.retention_clock.responsive_members
-        calls.participants = lambda: {
-            member for each in replicas.values() for member in each.current_and_pending_members
-        }
+
+        def participants() -> set[int]:
+            members: set[int] = set()
+            for group_replica in replicas.values():
+                members.update(group_replica.current_and_pending_members)
+            return members
+
+        calls.participants = participants
         node.add_cluster_servicer(self.internal_port.server)
-        keeper = KvMemberReconciler(
+        reconciler = KvMemberReconciler(
             self.identity, node.machine, [replica, system_replica], self.internal_channel, self.internal_port.server
         )
         self._open_client_port(node)
         self._groups = node, system
+        group_tasks = (*node.background_tasks(), *system.background_tasks())
+        compact_user_group = partial(self._auto_compact, node, system, is_first_start)
+        compact_system_group = partial(system.auto_compact, PeriodicRetention(SYSTEM_HISTORY_S))
         self._tasks = (
-            *((task.__name__, task) for task in (*node.background_tasks(), *system.background_tasks())),
-            ("compact", partial(run_job, "compaction", partial(self._auto_compact, node, system, is_first_start))),
-            (
-                "forget",
-                partial(run_job, "compaction", partial(system.auto_compact, PeriodicRetention(SYSTEM_HISTORY_S))),
-            ),
+            *((task.__name__, task) for task in group_tasks),
+            ("compact", partial(run_job, "compaction", compact_user_group)),
+            ("forget", partial(run_job, "compaction", compact_system_group)),
             ("move to disk", partial(self._migrate_to_lsm_when_large, node.machine, replica)),
-            ("members", keeper.run),
+            ("members", reconciler.run),
         )
         KvMetrics(self.process.metrics, node)
         register_recovery_metrics(self.process.metrics, self.recovery_stage, lambda: len(host.raft.quarantined))
@@ -146,16 +151,17 @@ class KvService(ReplicatedService[KvConfig]):
             scope.spawn(task(), name=name)
 
     async def _auto_compact(self, users: UserKeysRaftGroup, system: SystemGroup, is_first_start: bool) -> None:
-        """Runs auto-compaction of the users' Raft group, if enabled, once the registry's records have migrated out of
-        it.
+        """Waits until the registry's records have left the user group, and then auto-compacts it if that is enabled.
 
         `is_first_start` means that this member's log did not have the group at startup.
         """
         kv = self.config.kv
         raft = self.host.raft.groups[users.group_id].core
         # A member that lost its disk also starts without the group, so check that its log is the first.
-        forgets = await migrate_registry(users, system, lambda: is_first_start and raft.recovery_state.complete)
-        if kv.retention is not None and (forgets or kv.auto_compaction_retention):
+        compacts_by_default = await migrate_registry(
+            users, system, lambda: is_first_start and raft.recovery_state.complete
+        )
+        if kv.retention is not None and (compacts_by_default or kv.auto_compaction_retention):
             await users.auto_compact(kv.retention)
 
     async def _migrate_to_lsm_when_large(self, machine: KvStateMachine, replica: Replica[Result]) -> None:
@@ -163,8 +169,8 @@ class KvService(ReplicatedService[KvConfig]):
         runtime = self.process.runtime
 
         def switch_state() -> DurableState:
-            self.durable_states[0] = kept = move.switch_to_target()
-            return kept
+            self.durable_states[0] = target = relocation.switch_to_target()
+            return target
 
         while self.config.kv.engine == "auto" and isinstance(machine.backend, LoggedState):
             source = machine.backend
@@ -172,24 +178,24 @@ class KvService(ReplicatedService[KvConfig]):
             size = source.engine.size_bytes
             members = self.identity.members
             # Stagger the limit by member, so that members relocate one at a time.
-            before = sum(member.id < self.identity.member.id for member in members)
-            limit = MEMORY_BYTES_MAX * (1 + before / len(members))
+            rank = len([member for member in members if member.id < self.identity.member.id])
+            limit = MEMORY_BYTES_MAX * (1 + rank / len(members))
             if size <= limit or not self.free_space.has_space_for(2 * size):
                 continue
             _log.info("moving the records from memory to disk because of their size", extra={"bytes": size})
             # Hand over leadership first: the bulk writes stall this member briefly, which would trigger an election.
             await self.host.raft.transfer_leadership(timeout_s=TRANSFER_TIMEOUT_S)
             copy = await open_engine("lsm", runtime, DIRECTORY, keep=False)
-            move = StateRelocation(machine, source, copy, runtime.disk)
+            relocation = StateRelocation(machine, source, copy, runtime.disk)
             try:
-                while not move.is_finished:
-                    await move.copy_records()
+                while not relocation.is_finished:
+                    await relocation.copy_records()
                     replica.successor = switch_state
                     self.host.raft.take_snapshots()
                     await asyncio.sleep(POLL_INTERVAL_S)
             finally:
                 replica.successor = None
-                await move.clean_up()
+                await relocation.clean_up()
 
     def checks(self) -> list[Check]:
         if self._groups is None:
@@ -202,21 +208,19 @@ class KvService(ReplicatedService[KvConfig]):
         if self.host.raft.quarantined:
             details.append(f"corrupt logs are quarantined for inspection in {', '.join(self.host.raft.quarantined)}")
         applied, end = self.replay_progress
-        behind = f"waiting for the log to be applied (entry {status.applied_index} of {status.commit_index})"
+        lag_detail = f"waiting for the log to be applied (entry {status.applied_index} of {status.commit_index})"
         if applied < end:
-            behind = f"waiting for the log to be replayed (entry {applied:,} of {end:,})"
+            lag_detail = f"waiting for the log to be replayed (entry {applied:,} of {end:,})"
+        if users.has_caught_up:
+            lag_detail = ""
+        leader_detail = "" if status.leader else "waiting for a leader, which needs a quorum"
+        system_detail = "" if system.replica.leadership.leader else "no leader: the registry cannot write"
         return [
             Check("takes part", not recovery, "; ".join(details)),
-            Check(
-                "leader known",
-                status.leader != 0,
-                "" if status.leader else "waiting for a leader, which needs a quorum",
-            ),
-            Check("caught up", users.has_caught_up, "" if users.has_caught_up else behind),
+            Check("leader known", status.leader != 0, leader_detail),
+            Check("caught up", users.has_caught_up, lag_detail),
             # User requests do not depend on the system group.
-            Check(
-                "system group", True, "" if system.replica.leadership.leader else "no leader: the registry cannot write"
-            ),
+            Check("system group", True, system_detail),
         ]
 
     async def drain(self) -> None:

@@ -16,28 +16,30 @@ MemberTable = Mapping[int, MemberAttributes]
 
 def members_of(table: MemberTable) -> list[Member]:
     """Returns the members in the table, sorted by ID; empty before the first membership change."""
-    return [
-        Member(attributes.id, attributes.name or f"{attributes.id:x}", attributes.peer_urls[0].partition("://")[2])
-        for _, attributes in sorted(table.items())
-        if attributes.peer_urls
-    ]
+    members = []
+    for _, attributes in sorted(table.items()):
+        if attributes.peer_urls:
+            name = attributes.name or f"{attributes.id:x}"
+            _, _, address = attributes.peer_urls[0].partition("://")
+            members.append(Member(attributes.id, name, address))
+    return members
 
 
 def initial_members(table: MemberTable, members: Iterable[Member]) -> list[MemberAttributes]:
     """Returns the configured members, or an empty list once a membership change has stored them in `table`."""
     if members_of(table):
         return []
-    return [MemberAttributes(id=each.id, peer_urls=[each.peer_url]) for each in members]
+    return [MemberAttributes(id=member.id, peer_urls=[member.peer_url]) for member in members]
 
 
 def merge_published_attributes(member: MemberAttributes, table: MemberTable) -> MemberAttributes:
     """Merges a member's published attributes with the fields that membership changes control."""
-    known = table.get(member.id)
-    if known is not None:
+    existing = table.get(member.id)
+    if existing is not None:
         member.ClearField("peer_urls")
-        member.peer_urls.extend(known.peer_urls)
-        member.was_learner = known.was_learner
-        member.is_removed = known.is_removed
+        member.peer_urls.extend(existing.peer_urls)
+        member.was_learner = existing.was_learner
+        member.is_removed = existing.is_removed
     return member
 
 
@@ -48,22 +50,22 @@ def entries_written_by_change(change: MemberChange, table: MemberTable) -> list[
         for founder in change.founders:
             founder.MergeFrom(table.get(founder.id, MemberAttributes()))
             written[founder.id] = founder
-    after = {**table, **written}
+    updated_table = {**table, **written}
     member = change.member
-    known = after.get(member.id)
+    existing = updated_table.get(member.id)
     if change.kind == MemberChange.ADD:
-        if known is not None:
+        if existing is not None:
             raise errors.RequestRejected(errors.MEMBER_EXISTS)
-    elif known is None or known.is_removed:
+    elif existing is None or existing.is_removed:
         raise errors.RequestRejected(errors.MEMBER_NOT_FOUND)
     if change.kind == MemberChange.REMOVE:
         written[member.id] = MemberAttributes(id=member.id, is_removed=True)
         return list(written.values())
-    taken = {url for other in after.values() if other.id != member.id for url in other.peer_urls}
+    taken = {url for other in updated_table.values() if other.id != member.id for url in other.peer_urls}
     if taken.intersection(member.peer_urls):
         raise errors.RequestRejected(errors.PEER_URL_EXISTS)
-    if known is not None:
-        changed = MemberAttributes.FromString(known.SerializeToString())
+    if existing is not None:
+        changed = MemberAttributes.FromString(existing.SerializeToString())
         changed.ClearField("peer_urls")
         changed.peer_urls.extend(member.peer_urls)
         member = changed

@@ -8,8 +8,8 @@ processes (decision 0030).
     system = SystemGroup(...)                        # the same, with a machine and a replica of its own
     node.add_client_servicers(grpc_server)
     system.add_client_servicers(peer_grpc_server)
-    add_lessors(peer_grpc_server, [node, system])
-    for task in node.tasks(): scope.start(task)
+    add_lessor_servicer(peer_grpc_server, [node, system])
+    for task in node.background_tasks(): scope.spawn(task(), name=task.__name__)
 """
 
 import asyncio
@@ -87,7 +87,7 @@ class KvGroup:
         self.identity = identity
         self.settings = settings
         self._random = random
-        shortest_s = ttl_min_s(settings.election_s)
+        lease_ttl_min_s = ttl_min_s(settings.election_s)
         self.hub = WatchHub(lambda: machine.store)
         self.lessor = Lessor(
             replica,
@@ -104,16 +104,16 @@ class KvGroup:
         self._watch = WatchServicer(
             self.calls, self.hub, random, progress_interval_s=settings.progress_interval_ms / 1000
         )
-        self._lease = LeaseServicer(self.calls, self.lessor, random, ttl_min_s=shortest_s)
+        self._lease = LeaseServicer(self.calls, self.lessor, random, ttl_min_s=lease_ttl_min_s)
         self._servicers: dict[str, object] = {
             "KV": KvServicer(self.calls, self.reclaimer),
             "Watch": self._watch,
             "Lease": self._lease,
             "Maintenance": MaintenanceServicer(self.calls, self.reclaimer, settings.etcd_version, transfer_leader),
         }
-        own = InProcessServer()
-        KvGroup.add_client_servicers(self, own)
-        self._queues = LockQueues(LocalKvClient(own))
+        local_server = InProcessServer()
+        KvGroup.add_client_servicers(self, local_server)
+        self._queues = LockQueues(LocalKvClient(local_server))
         self.has_caught_up = False
         """Whether this member has passed a read barrier since it started."""
 
@@ -154,8 +154,9 @@ class KvGroup:
             # Every member samples the revision, so that a future leader also has the history.
             revision = retention.oldest_retained(self.machine.store.revision)
             samples_left -= 1
-            forgotten = max(FIRST_REVISION, self.machine.store.compact_revision)
-            if samples_left <= 0 and self.replica.leadership.is_self and revision > forgotten:
+            oldest_revision = max(FIRST_REVISION, self.machine.store.compact_revision)
+            is_due = samples_left <= 0
+            if is_due and self.replica.leadership.is_self and revision > oldest_revision:
                 try:
                     await self.propose(commands.COMPACT, CompactionRequest(revision=revision))
                     samples_left = retention.samples_per_compaction

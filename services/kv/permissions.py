@@ -38,7 +38,9 @@ class KeyAccess(NamedTuple):
 
 def key_interval(key: bytes, range_end: bytes = b"") -> tuple[bytes, bytes]:
     """Returns an etcd range as the resource of a grant. A zero byte as `range_end` means no upper bound."""
-    return key, b"" if range_end == b"\0" else range_end or key + b"\0"
+    if range_end == b"\0":
+        return key, b""
+    return key, range_end or key + b"\0"
 
 
 def key_range(request: RangeRequest | DeleteRangeRequest | Compare | WatchCreateRequest) -> Resource:
@@ -64,7 +66,8 @@ def _keys_of_operations(request: TxnRequest) -> Iterator[Resource]:
     """Yields one item for each comparison and operation, so that the caller can limit the work."""
     yield from map(key_range, request.compare)
     for operation in chain(request.success, request.failure):
-        match getattr(operation, operation.WhichOneof("request") or "request_put"):
+        kind = operation.WhichOneof("request") or "request_put"  # An empty operation counts as a put without a key.
+        match getattr(operation, kind):
             case TxnRequest() as nested:
                 yield None
                 yield from _keys_of_operations(nested)

@@ -45,6 +45,7 @@ CHANGES_AT_ONCE = 500
 """Number of key changes of a large command that observers receive between yields to the event loop."""
 RECLAIM_RECORDS_PER_COMMAND = 8
 """The number of compacted records that the store visits to reclaim space after each applied command."""
+_OPERATIONS_UNLIMITED = 1 << 31
 MEMBERS_MAX = 1000
 """Maximum number of members whose attributes are stored. A cluster has at most a few dozen."""
 
@@ -106,6 +107,7 @@ class KvStateMachine:
         self.members: dict[int, MemberAttributes] = {} if backend is None else backend.members
         self._observers: list[ChangeObserver] = []
         self._changes: list[KvChange] = []
+        """The committed key changes that the observers have not yet received."""
         self._actions: dict[str, Callable[[Command, bool], Result]] = {
             "put": self._put,
             "compact": self._compact,
@@ -122,6 +124,7 @@ class KvStateMachine:
             "lease_revoke": self._lease_revoke,
             "lease_expire": self._apply_lease_expiry,
         }
+        """The handlers of the commands that may change many keys, and can therefore be applied in steps."""
 
     def add_observer(self, observer: ChangeObserver) -> None:
         self._observers.append(observer)
@@ -137,7 +140,8 @@ class KvStateMachine:
             if put is not None:
                 # Nearly all commands are plain puts, so they are batched.
                 puts.append(put)
-                results.append(KvResponse(self.store.revision + len(puts), []) if index in asked else None)
+                revision = self.store.revision + len(puts)
+                results.append(KvResponse(revision, []) if index in asked else None)
                 continue
             self._apply_plain_puts(puts)
             result = self._apply_command(data, index in asked)
@@ -188,10 +192,12 @@ class KvStateMachine:
             long_action = self._long_actions.get(kind)
             if long_action is not None:
                 validation = self._validate_and_count_keys(kind, command)
+                # A command is applied at once if its validation takes one step and it affects few keys.
                 try:
                     next(validation)
                 except StopIteration as end:
-                    if end.value <= KEYS_AT_ONCE_MAX:
+                    key_count = end.value
+                    if key_count <= KEYS_AT_ONCE_MAX:
                         return run_to_completion(long_action(command, needs_response, self.store.begin_transaction))
                 work = long_action(command, needs_response, self._begin_staged_transaction)
                 return DeferredCommandResult(partial(self._apply_in_steps, validation, work))
@@ -216,8 +222,9 @@ class KvStateMachine:
         changes, self._changes = self._changes, []
         for start in range(0, len(changes), CHANGES_AT_ONCE):
             part = changes[start : start + CHANGES_AT_ONCE]
+            has_more = start + CHANGES_AT_ONCE < len(changes)
             for observer in self._observers:
-                observer.on_changes(part, more=start + CHANGES_AT_ONCE < len(changes))
+                observer.on_changes(part, more=has_more)
             await asyncio.sleep(0)
         return result
 
@@ -233,7 +240,8 @@ class KvStateMachine:
             return transactions.count_keys_in(self.store, [command.delete_range])
         if kind == "txn":
             # The operation limit is the proposer's configuration, so it is not enforced here.
-            ranges = (yield from check_txn(command.txn, operations_max=1 << 31)).ranges
+            summary = yield from check_txn(command.txn, operations_max=_OPERATIONS_UNLIMITED)
+            ranges = summary.ranges
             if len(ranges) > KEYS_AT_ONCE_MAX:
                 return len(ranges)
             return transactions.count_keys_in(self.store, ranges) if ranges else 0
@@ -308,7 +316,8 @@ class KvStateMachine:
         lease = self.store.leases.get(command.lease_revoke.ID)
         if lease is not None and command.HasField("writable_keys"):
             yield from check_writable(lease.keys, command.writable_keys)
-        if not (yield from self._end_lease(command.lease_revoke.ID, begin)):
+        existed = yield from self._end_lease(command.lease_revoke.ID, begin)
+        if not existed:
             return errors.LEASE_NOT_FOUND
         response = pb.LeaseRevokeResponse()
         response.header.revision = self.store.revision
@@ -363,7 +372,8 @@ class KvStateMachine:
             return False
         effort = WorkBudget()
         transaction = begin()
-        for key in (yield from sort_incrementally([(key, key) for key in lease.keys], effort)):
+        sorted_keys = yield from sort_incrementally([(key, key) for key in lease.keys], effort)
+        for key in sorted_keys:
             transaction.delete(key)
             if effort.should_yield(DELETION_UNITS):
                 yield

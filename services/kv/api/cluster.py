@@ -39,15 +39,22 @@ class ClusterServicer:
         urls = _validate_peer_urls(request.peerURLs)
         await self._calls.read_barrier()
         voting = [member for member in self._list_members() if not member.isLearner]
-        started = sum(bool(member.name) for member in voting)
-        if not request.isLearner and started < (len(voting) + 1) // 2 + 1 and (started, len(voting)) != (1, 1):
-            raise errors.RequestRejected(errors.NOT_ENOUGH_STARTED)
-        if len(await self._active_member_ids(voting)) < len(voting):
+        if not request.isLearner:
+            started = _count_started(voting)
+            new_quorum = _quorum_size(len(voting) + 1)
+            # A cluster of one member could never grow otherwise, because the new quorum includes the new member.
+            is_single_member = started == len(voting) == 1
+            if started < new_quorum and not is_single_member:
+                raise errors.RequestRejected(errors.NOT_ENOUGH_STARTED)
+        active = await self._active_member_ids(voting)
+        if len(active) < len(voting):
             raise errors.RequestRejected(errors.UNHEALTHY)
         added = MemberAttributes(id=self._random.integer(1, 1 << 64), peer_urls=urls, was_learner=request.isLearner)
         change = self._build_change(MemberChange.ADD, added)
-        if request.isLearner and len(voting) < len(self._list_members()):
-            raise errors.RequestRejected(errors.TOO_MANY_LEARNERS)
+        if request.isLearner:
+            has_learner = len(voting) < len(self._list_members())
+            if has_learner:
+                raise errors.RequestRejected(errors.TOO_MANY_LEARNERS)
         await self._calls.propose(commands.MEMBER_CHANGE, change, pb.MemberListResponse)
         await self._wait_until(lambda: added.id in self._calls.participants())
         members = self._list_members()
@@ -57,21 +64,22 @@ class ClusterServicer:
     async def member_remove(self, request: pb.MemberRemoveRequest) -> pb.MemberRemoveResponse:
         await self._calls.read_barrier()
         voting = [member for member in self._list_members() if not member.isLearner]
-        left = [member for member in voting if member.ID != request.ID]
+        remaining = [member for member in voting if member.ID != request.ID]
         change = self._build_change(MemberChange.REMOVE, MemberAttributes(id=request.ID))
-        if len(left) < len(voting):
-            if not left or sum(bool(member.name) for member in left) < len(left) // 2 + 1:
+        removes_voter = len(remaining) < len(voting)
+        if removes_voter:
+            new_quorum = _quorum_size(len(remaining))
+            if _count_started(remaining) < new_quorum:
                 raise errors.RequestRejected(errors.NOT_ENOUGH_STARTED)
             active = await self._active_member_ids(voting)
             # Removing a member that is down does not reduce the active quorum.
-            if request.ID in active and len(active) - 1 < len(left) // 2 + 1:
+            if request.ID in active and len(active) - 1 < new_quorum:
                 raise errors.RequestRejected(errors.UNHEALTHY)
         await self._calls.propose(commands.MEMBER_CHANGE, change, pb.MemberListResponse)
         is_self = self._calls.identity.member.id == request.ID
+        timeout_s = REMOVAL_WAIT_S_MAX if is_self else None
         try:
-            await self._wait_until(
-                lambda: request.ID not in self._calls.participants(), REMOVAL_WAIT_S_MAX if is_self else None
-            )
+            await self._wait_until(lambda: request.ID not in self._calls.participants(), timeout_s)
         except errors.RequestRejected:
             if not is_self:
                 raise
@@ -116,23 +124,23 @@ class ClusterServicer:
         return members
 
     async def _active_member_ids(self, members: Sequence[pb.Member]) -> set[int]:
-        heard = {self._calls.identity.member.id, *await self._calls.reachable_members()}
-        return {member.ID for member in members} & heard
+        reachable = {self._calls.identity.member.id, *await self._calls.reachable_members()}
+        return {member.ID for member in members} & reachable
 
     def _build_change(self, kind: "MemberChange.Kind.ValueType", member: MemberAttributes) -> MemberChange:
         """Builds a membership change and validates it against the current members. Raises RequestRejected."""
         machine = self._calls.machine
         founders = initial_members(machine.members, self._calls.identity.members)
         change = MemberChange(kind=kind, member=member, founders=founders)
-        entries_written_by_change(MemberChange.FromString(change.SerializeToString()), machine.members)
-        if any(
-            attributes.name
-            and not attributes.knows_changes
-            and not attributes.is_removed
-            and attributes.id != member.id
-            for attributes in machine.members.values()
-        ):
-            raise errors.RequestRejected(errors.OLD_MEMBERS)
+        # Validate a copy, because the function modifies its argument.
+        copy = MemberChange.FromString(change.SerializeToString())
+        entries_written_by_change(copy, machine.members)
+        for other in machine.members.values():
+            if other.id == member.id or other.is_removed:
+                continue
+            has_started = bool(other.name)
+            if has_started and not other.knows_changes:
+                raise errors.RequestRejected(errors.OLD_MEMBERS)
         return change
 
     async def _wait_until(self, holds: Callable[[], bool], within_s: float | None = None) -> None:
@@ -147,16 +155,25 @@ class ClusterServicer:
             raise errors.RequestRejected(errors.TIMED_OUT) from None
 
 
+def _quorum_size(voter_count: int) -> int:
+    return voter_count // 2 + 1
+
+
+def _count_started(members: Sequence[pb.Member]) -> int:
+    """Returns the number of members that have ever started, which are those that have published a name."""
+    return len([member for member in members if member.name])
+
+
 def _validate_peer_urls(urls: Sequence[str]) -> list[str]:
     """Returns the peer URLs sorted. Raises RequestRejected if there are none or one is not `http(s)://host:port`."""
     for url in urls:
         try:
             parts = urlsplit(url)
             host, port = split_address(url.partition("://")[2])
-            is_good = parts.scheme in ("http", "https") and host and port and not parts.path
+            is_valid = parts.scheme in ("http", "https") and host and port and not parts.path
         except ValueError:
-            is_good = False
-        if not is_good:
+            is_valid = False
+        if not is_valid:
             raise errors.RequestRejected(errors.BAD_MEMBER_URLS)
     if not urls:
         raise errors.RequestRejected(errors.BAD_MEMBER_URLS)

@@ -25,6 +25,9 @@ WHOLE_RESPONSE_BYTES_MAX = 1024 * 1024
 PART_BYTES = 64 * 1024
 """The serialized bytes that are converted in one step, unless a single key or value is larger."""
 
+_WIRE_TYPE_BITS = 3
+"""The number of low bits of a protobuf tag that hold the wire type. The other bits hold the field number."""
+_WIRE_TYPE_MASK = (1 << _WIRE_TYPE_BITS) - 1
 _KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
 _RESPONSE_TYPES = {f"/{_KV.full_name}/{method.name}": method.output_type for method in _KV.methods}
 _encoder = JsonEncoder()
@@ -65,24 +68,31 @@ async def stream_json(kind: Descriptor, serialized: bytes, budget: ResponseBudge
 
 
 def _encode_message(kind: Descriptor, serialized: memoryview) -> Iterator[bytes]:
+    """Yields the JSON text of a message in parts. Consecutive runs of one repeated field are joined into one array."""
     yield b"{"
     previous: FieldDescriptor | None = None
     closing = b""
     for number, run in _split_fields(serialized):
         field = kind.fields_by_number[number]
         if len(run) > PART_BYTES and field.message_type is not None:
+            # The run is one large nested message.
             _, tag_end = decode_varint(run, 0)
-            _, start = decode_varint(run, tag_end)
-            parts = _encode_message(field.message_type, run[start:])
+            _, body_start = decode_varint(run, tag_end)
+            parts = _encode_message(field.message_type, run[body_start:])
         else:
-            document = cast(dict[str, object], _encoder.to_document(GetMessageClass(kind).FromString(bytes(run))))
+            message = GetMessageClass(kind).FromString(bytes(run))
+            document = cast(dict[str, object], _encoder.to_document(message))
             if not document:  # The field has its default value.
                 continue
             text = encode_json_line(document[field.name])
-            parts = iter([text[1:-1] if field.is_repeated else text])
-        if previous is not None:
-            yield b"," if field is previous else closing + b","
-        if field is not previous:
+            if field.is_repeated:
+                text = text[1:-1]  # Strip the brackets, because the array may continue in the next run.
+            parts = iter([text])
+        if field is previous:
+            yield b","
+        else:
+            if previous is not None:
+                yield closing + b","
             opening, closing = (b"[", b"]") if field.is_repeated else (b"", b"")
             yield b'"%b":%b' % (field.name.encode(), opening)
         previous = field
@@ -98,12 +108,13 @@ def _split_fields(serialized: memoryview) -> Iterator[tuple[int, memoryview]]:
     while start < len(serialized):
         tag, end = decode_varint(serialized, start)
         value, end = decode_varint(serialized, end)  # KV responses have no fixed-width fields.
-        if tag & 7 == LENGTH_DELIMITED:
+        if tag & _WIRE_TYPE_MASK == LENGTH_DELIMITED:
             end += value
-        if start and (tag != run_tag or end - run_start > PART_BYTES):
-            yield run_tag >> 3, serialized[run_start:start]
+        starts_new_run = tag != run_tag or end - run_start > PART_BYTES
+        if start and starts_new_run:
+            yield run_tag >> _WIRE_TYPE_BITS, serialized[run_start:start]
             run_start = start
         run_tag = tag
         start = end
     if start:
-        yield run_tag >> 3, serialized[run_start:]
+        yield run_tag >> _WIRE_TYPE_BITS, serialized[run_start:]

@@ -16,6 +16,7 @@ from services.kv.mvcc.responses import Steps, WorkBudget, sort_incrementally
 from services.kv.permissions import lease_resource
 
 RENEWALS_MAX = 4096
+"""The maximum number of queued renewals of one keep-alive stream."""
 LEASE_ID_END = 1 << 63
 """The exclusive upper bound of server-chosen lease IDs, which are positive signed 64-bit integers."""
 
@@ -29,6 +30,7 @@ class LeaseServicer:
         self._random = random
         self._ttl_min_s = ttl_min_s
         self._readers: dict[asyncio.Task[None], None] = {}
+        """The tasks that read the keep-alive streams. Cancelling one closes its stream."""
         self._is_stopped = False
 
     def stop(self) -> None:
@@ -41,6 +43,7 @@ class LeaseServicer:
         self, request_iterator: AsyncIterator[pb.LeaseKeepAliveRequest], context: Context
     ) -> AsyncIterator[pb.LeaseKeepAliveResponse]:
         calls = self._calls
+        # The lease IDs to renew. None only wakes the loop below when the reader has finished.
         waiting: asyncio.Queue[int | None] = asyncio.Queue(RENEWALS_MAX)
 
         async def read_requests() -> None:
@@ -54,25 +57,26 @@ class LeaseServicer:
         reader = asyncio.create_task(read_requests())
         reader.add_done_callback(on_reader_done)
         self._readers[reader] = None
-        forget = None
+        unsubscribe = None
         try:
             if calls.check_leader(context):
-                forget = calls.gate.on_leader_loss(reader.cancel)
+                unsubscribe = calls.gate.on_leader_loss(reader.cancel)
             while not reader.done() or not waiting.empty():
                 # Batch all queued renewals: a client may renew thousands of leases on one stream, and each would
                 # otherwise wait for its own heartbeat round.
-                come = [await waiting.get()]
+                batch = [await waiting.get()]
                 while not waiting.empty():
-                    come.append(waiting.get_nowait())
+                    batch.append(waiting.get_nowait())
                 if reader.cancelled():
                     raise RequestRejected(STOPPED if self._is_stopped else NO_LEADER)
-                lease_ids = [lease_id for lease_id in come if lease_id is not None]
+                lease_ids = [lease_id for lease_id in batch if lease_id is not None]
                 if calls.key_access is not None and principal_of(context) is not None:
                     for lease_id in dict.fromkeys(lease_ids):
                         calls.key_access.authorize_lease(context, "write", lease_id)
                 # Build the header first, because its revision must not be newer than the renewal.
                 header = calls.header(calls.machine.store.revision)
-                for lease_id, ttl_s in zip(lease_ids, await self._lessor.renew_all(lease_ids), strict=True):
+                ttls = await self._lessor.renew_all(lease_ids)
+                for lease_id, ttl_s in zip(lease_ids, ttls, strict=True):
                     if ttl_s <= 0:
                         error = LEASE_NOT_FOUND
                         report_stream_error(context, error.code, error.message, lease_resource(lease_id))
@@ -84,17 +88,16 @@ class LeaseServicer:
         finally:
             del self._readers[reader]
             reader.cancel()
-            if forget is not None:
-                forget()
+            if unsubscribe is not None:
+                unsubscribe()
             await asyncio.gather(reader, return_exceptions=True)
 
     async def lease_grant(self, request: pb.LeaseGrantRequest) -> pb.LeaseGrantResponse:
         if request.TTL > TTL_MAX_S:
             raise RequestRejected(LEASE_TTL_TOO_LARGE)
         # Resolve random and configured values here, so that applying the command is deterministic.
-        command = pb.LeaseGrantRequest(
-            ID=request.ID or self._random.integer(1, LEASE_ID_END), TTL=max(request.TTL, self._ttl_min_s)
-        )
+        lease_id = request.ID or self._random.integer(1, LEASE_ID_END)
+        command = pb.LeaseGrantRequest(ID=lease_id, TTL=max(request.TTL, self._ttl_min_s))
         response = await self._calls.propose(commands.LEASE_GRANT, command, pb.LeaseGrantResponse)
         self._calls.fill_header(response.header)
         return response
@@ -109,13 +112,13 @@ class LeaseServicer:
         return response
 
     async def lease_time_to_live(self, request: pb.LeaseTimeToLiveRequest) -> pb.LeaseTimeToLiveResponse:
-        left = await self._lessor.time_left(request.ID, keys=request.keys)
+        time_left = await self._lessor.time_left(request.ID, keys=request.keys)
         return pb.LeaseTimeToLiveResponse(
             header=self._calls.header(self._calls.machine.store.revision),
             ID=request.ID,
-            TTL=left.ttl_s,
-            grantedTTL=left.granted_ttl_s,
-            keys=left.keys,
+            TTL=time_left.ttl_s,
+            grantedTTL=time_left.granted_ttl_s,
+            keys=time_left.keys,
         )
 
     async def lease_leases(self, request: pb.LeaseLeasesRequest) -> pb.LeaseLeasesResponse:
@@ -128,7 +131,8 @@ class LeaseServicer:
 
 def _add_leases_to_response(lease_ids: Iterable[int], response: pb.LeaseLeasesResponse) -> Steps[None]:
     effort = WorkBudget()
-    for lease_id in (yield from sort_incrementally([(lease_id, lease_id) for lease_id in lease_ids], effort)):
+    sorted_ids = yield from sort_incrementally([(lease_id, lease_id) for lease_id in lease_ids], effort)
+    for lease_id in sorted_ids:
         response.leases.add(ID=lease_id)
         if effort.should_yield(1):
             yield

@@ -65,6 +65,7 @@ class LockQueues:
         self._services = services
         self._views: dict[bytes, tuple[LockQueueView, asyncio.Task[None]]] = {}
         self._scope: TaskScope | None = None
+        """The scope of the background tasks, or None unless `run` is running."""
 
     async def run(self) -> None:
         """Runs the background tasks that watch contended lock queues and remove abandoned queue entries."""
@@ -77,13 +78,11 @@ class LockQueues:
 
     async def acquire(self, name: bytes, lease: int, value: bytes | None = None) -> AcquiredEntry:
         """Queues a key for the lease and waits until it holds the lock. The key stores `value`, if given."""
-        is_own = lease == 0
-        if is_own:
-            lease = (
-                await self._services.call_unary(
-                    "Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=LEASE_S), pb.LeaseGrantResponse
-                )
-            ).ID
+        owns_lease = lease == 0
+        if owns_lease:
+            request = pb.LeaseGrantRequest(TTL=LEASE_S)
+            granted = await self._services.call_unary("Lease/LeaseGrant", request, pb.LeaseGrantResponse)
+            lease = granted.ID
         while True:
             if self._scope is None:
                 raise RequestRejected(STOPPED)
@@ -96,15 +95,14 @@ class LockQueues:
                 if entry.is_alone:
                     return AcquiredEntry(entry, entry.entered_revision)
                 async with self._shared_view(name) as view:
-                    seen = await view.wait_for_entry(entry.place, until_oldest=True)
-                if seen.oldest is not None:
-                    return AcquiredEntry(entry, seen.revision)
+                    status = await view.wait_for_entry(entry.place, until_oldest=True)
+                if status.oldest is not None:
+                    return AcquiredEntry(entry, status.revision)
                 # The entry was deleted. Recreate it at the end of the queue, unless the lease has also expired.
             except BaseException:
                 if self._scope is not None:
-                    self._scope.spawn(
-                        self._remove_abandoned_entry(name, lease, entering, is_own=is_own), name="withdraw"
-                    )
+                    removal = self._remove_abandoned_entry(name, lease, entering, owns_lease=owns_lease)
+                    self._scope.spawn(removal, name="withdraw")
                 raise
 
     async def update_value(self, key: bytes, create_revision: int, value: bytes) -> int:
@@ -117,13 +115,14 @@ class LockQueues:
     async def remove_entry(self, key: bytes, create_revision: int) -> int:
         """Deletes a client's key from a lock queue if it exists, and returns the store's revision."""
         delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
-        return (await self._txn_if_exists(QueueEntry(key, create_revision), delete)).header.revision
+        response = await self._txn_if_exists(QueueEntry(key, create_revision), delete)
+        return response.header.revision
 
     async def delete_key(self, key: bytes) -> int:
         """Deletes a key unconditionally, and returns the store's revision after the deletion."""
-        return (
-            await self._services.call_unary("KV/DeleteRange", pb.DeleteRangeRequest(key=key), pb.DeleteRangeResponse)
-        ).header.revision
+        request = pb.DeleteRangeRequest(key=key)
+        response = await self._services.call_unary("KV/DeleteRange", request, pb.DeleteRangeResponse)
+        return response.header.revision
 
     async def get_leader(self, name: bytes) -> tuple[ElectionLeader | None, int]:
         """Returns the leader of election `name`, if any, and the revision at which it was read."""
@@ -132,23 +131,26 @@ class LockQueues:
             pairs = queue.oldest_first()
             if not pairs:
                 return None, queue.revision
-            found = await self._services.call_unary("KV/Range", pb.RangeRequest(key=pairs[0].key), pb.RangeResponse)
-            if found.kvs and found.kvs[0].create_revision == pairs[0].create_revision:
-                return ElectionLeader(found.kvs[0], found.header.revision), found.header.revision
+            oldest = pairs[0]
+            response = await self._services.call_unary("KV/Range", pb.RangeRequest(key=oldest.key), pb.RangeResponse)
+            # Retry if the entry was deleted or recreated between the two reads.
+            if response.kvs and response.kvs[0].create_revision == oldest.create_revision:
+                revision = response.header.revision
+                return ElectionLeader(response.kvs[0], revision), revision
 
     async def observe_leaders(self, name: bytes) -> AsyncGenerator[ElectionLeader, None]:
         """Yields the leader of election `name` once there is one, and again when it or its value changes."""
         prefix = queue_prefix(name)
         while True:
-            led, revision = await self.get_leader(name)
-            if led is None:
+            leader, revision = await self.get_leader(name)
+            if leader is None:
                 async with aclosing(self._services.watch_events(revision, prefix, prefix_end(prefix))) as events:
                     async for _, event in events:
                         if event.type == Event.PUT and lock_name_of_entry(event.kv.key, event.kv.lease) == name:
                             break
                 continue
-            yield led
-            async with aclosing(self._services.watch_events(revision, led.pair.key)) as events:
+            yield leader
+            async with aclosing(self._services.watch_events(revision, leader.pair.key)) as events:
                 async for revision, event in events:
                     if event.type == Event.DELETE or lock_name_of_entry(event.kv.key, event.kv.lease) != name:
                         break
@@ -162,7 +164,7 @@ class LockQueues:
         prefix = queue_prefix(name)
         count = pb.RequestOp(request_range=pb.RangeRequest(key=prefix, range_end=prefix_end(prefix), count_only=True))
         request = pb.TxnRequest(
-            compare=[_compare_entry_exists(QueueEntry(key, 0))],
+            compare=[_compare_entry_exists(QueueEntry(key, create_revision=0))],  # Succeeds if the key is absent.
             success=[pb.RequestOp(request_put=pb.PutRequest(key=key, value=value or b"", lease=lease)), count],
             failure=[pb.RequestOp(request_range=pb.RangeRequest(key=key)), count],
         )
@@ -170,32 +172,34 @@ class LockQueues:
             response = await self._services.call_unary("KV/Txn", request, pb.TxnResponse)
             created = revision = response.header.revision
             if not response.succeeded:
-                known = response.responses[0].response_range.kvs[0]
-                created = known.create_revision
-                if value is not None and value != known.value:
+                existing = response.responses[0].response_range.kvs[0]
+                created = existing.create_revision
+                if value is not None and value != existing.value:
                     await self.update_value(key, created, value)
         except RequestRejected as refused:
             return refused.refusal
-        return ClientEntry(QueueEntry(key, created), lease, revision, response.responses[1].response_range.count == 1)
+        queue_length = response.responses[1].response_range.count
+        return ClientEntry(QueueEntry(key, created), lease, revision, is_alone=queue_length == 1)
 
     async def _remove_abandoned_entry(
-        self, name: bytes, lease: int, entering: "asyncio.Task[ClientEntry | EtcdError]", *, is_own: bool
+        self, name: bytes, lease: int, entering: "asyncio.Task[ClientEntry | EtcdError]", *, owns_lease: bool
     ) -> None:
-        """Removes an abandoned lock queue entry if it is waiting. If `is_own`, revokes the lease created for it."""
+        """Removes an abandoned queue entry if it is waiting. If `owns_lease`, revokes the lease created for it."""
         entry = await entering
         while True:
             try:
-                if is_own:
+                if owns_lease:
                     await self._services.call_unary(
                         "Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=lease), pb.LeaseRevokeResponse
                     )
                     return
-                place = (
-                    await self._find_queue_entry(name, entry_key(name, lease))
-                    if isinstance(entry, EtcdError)
-                    else entry.place
-                )
-                if place is None or await self._try_remove_waiter(name, place):
+                if isinstance(entry, EtcdError):
+                    place = await self._find_queue_entry(name, entry_key(name, lease))
+                else:
+                    place = entry.place
+                if place is None:
+                    return
+                if await self._try_remove_waiter(name, place):
                     return
             except RequestRejected as refused:
                 if refused.refusal.code is not StatusCode.UNAVAILABLE:
@@ -205,7 +209,8 @@ class LockQueues:
     async def _try_remove_waiter(self, name: bytes, place: QueueEntry) -> bool:
         """Deletes the queue entry `place` unless it holds the lock. Returns False if the caller must retry."""
         async with self._shared_view(name) as view:
-            oldest = (await view.wait_for_entry(place, until_oldest=False)).oldest
+            status = await view.wait_for_entry(place, until_oldest=False)
+        oldest = status.oldest
         if oldest is None or oldest == place:
             return True
         # While an older entry exists, this one cannot hold the lock.
@@ -213,12 +218,16 @@ class LockQueues:
             compare=[_compare_entry_exists(oldest), _compare_entry_exists(place)],
             success=[pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=place.key))],
         )
-        return (await self._services.call_unary("KV/Txn", request, pb.TxnResponse)).succeeded
+        response = await self._services.call_unary("KV/Txn", request, pb.TxnResponse)
+        return response.succeeded
 
     async def _find_queue_entry(self, name: bytes, key: bytes) -> QueueEntry | None:
         """Returns the lock queue entry at `key`, if a request with an unknown outcome created it."""
-        pairs = (await self._services.read_lock_queue(name)).oldest_first()
-        return next((QueueEntry(key, pair.create_revision) for pair in pairs if pair.key == key), None)
+        queue = await self._services.read_lock_queue(name)
+        for pair in queue.oldest_first():
+            if pair.key == key:
+                return QueueEntry(key, pair.create_revision)
+        return None
 
     @asynccontextmanager
     async def _shared_view(self, name: bytes) -> AsyncIterator[LockQueueView]:
@@ -240,8 +249,8 @@ class LockQueues:
                 if self._views.get(name) == (view, task):
                     del self._views[name]
 
-    async def _txn_if_exists(self, place: QueueEntry, then: pb.RequestOp) -> pb.TxnResponse:
-        request = pb.TxnRequest(compare=[_compare_entry_exists(place)], success=[then])
+    async def _txn_if_exists(self, place: QueueEntry, operation: pb.RequestOp) -> pb.TxnResponse:
+        request = pb.TxnRequest(compare=[_compare_entry_exists(place)], success=[operation])
         return await self._services.call_unary("KV/Txn", request, pb.TxnResponse)
 
 

@@ -33,7 +33,7 @@ class MaintenanceServicer:
     async def snapshot(self, request: pb.SnapshotRequest, context: Context) -> AsyncIterator[pb.SnapshotResponse]:
         """Streams this member's state as an etcd snapshot file. As in etcd, this works without a quorum."""
         store = self._calls.machine.store
-        left = 0
+        remaining_bytes = 0
         header = self._calls.header(store.revision)
         try:
             self._calls.check_leader(context)
@@ -41,8 +41,12 @@ class MaintenanceServicer:
             with closing(write_etcd_file(store, self._calls.replica.status.applied_index, auth)) as chunks:
                 for part in chunks:
                     if part:
-                        left = (left or bolt_file_size(part) + SUM_BYTES) - len(part)
-                        yield pb.SnapshotResponse(header=header, remaining_bytes=left, blob=part, version=self._version)
+                        if not remaining_bytes:  # The first chunk gives the size of the file.
+                            remaining_bytes = bolt_file_size(part) + SUM_BYTES
+                        remaining_bytes -= len(part)
+                        yield pb.SnapshotResponse(
+                            header=header, remaining_bytes=remaining_bytes, blob=part, version=self._version
+                        )
                     if store.is_replaced:
                         raise errors.RequestRejected(errors.TIMED_OUT)
                     await asyncio.sleep(0)
@@ -60,10 +64,12 @@ class MaintenanceServicer:
         response = pb.AlarmResponse(header=self._calls.header(self._calls.machine.store.revision))
         self._calls.quota.update_quota_status()
         identity = self._calls.identity
-        full = self._calls.full_members
+        full_members = self._calls.full_members
         for member in identity.members:
-            is_disk_full = member.id in full or (member.id == identity.member.id and self._calls.no_space_reason)
-            if is_disk_full and request.memberID in (0, member.id):
+            is_self = member.id == identity.member.id
+            is_disk_full = member.id in full_members or (is_self and self._calls.no_space_reason)
+            is_requested = request.memberID in (0, member.id)  # 0 selects all members.
+            if is_disk_full and is_requested:
                 response.alarms.add(memberID=member.id, alarm=pb.NOSPACE)
         return response
 
@@ -71,6 +77,12 @@ class MaintenanceServicer:
         store = self._calls.machine.store
         status = self._calls.replica.status
         self._calls.quota.update_quota_status()
+        error_messages = []
+        if not status.leader:
+            error_messages.append(errors.NO_LEADER.message)
+        if no_space_reason := self._calls.no_space_reason:
+            error_messages.append(no_space_reason)
+        major_and_minor = self._version.split(".")[:2]
         return pb.StatusResponse(
             header=self._calls.header(store.revision),
             version=self._version,
@@ -80,11 +92,8 @@ class MaintenanceServicer:
             raftIndex=status.commit_index,
             raftTerm=status.term,
             raftAppliedIndex=status.applied_index,
-            errors=[
-                *(() if status.leader else (errors.NO_LEADER.message,)),
-                *filter(None, [self._calls.no_space_reason]),
-            ],
-            storageVersion=".".join([*self._version.split(".")[:2], "0"]),
+            errors=error_messages,
+            storageVersion=".".join([*major_and_minor, "0"]),
             dbSizeQuota=self._calls.limits.quota_backend_bytes,
             downgradeInfo=pb.DowngradeInfo(),
         )
@@ -95,25 +104,25 @@ class MaintenanceServicer:
         return pb.DefragmentResponse()
 
     async def hash(self, request: pb.HashRequest) -> pb.HashResponse:
-        found = await self._hash_at_revision(0)
-        return pb.HashResponse(header=self._calls.header(found.revision), hash=found.value)
+        revision_hash = await self._hash_at_revision(0)
+        return pb.HashResponse(header=self._calls.header(revision_hash.revision), hash=revision_hash.value)
 
     async def hash_kv(self, request: pb.HashKVRequest) -> pb.HashKVResponse:
         current = self._calls.machine.store.revision
-        found = await self._hash_at_revision(request.revision)
+        revision_hash = await self._hash_at_revision(request.revision)
         return pb.HashKVResponse(
             header=self._calls.header(current),
-            hash=found.value,
-            compact_revision=found.compact_revision,
-            hash_revision=found.revision,
+            hash=revision_hash.value,
+            compact_revision=revision_hash.compact_revision,
+            hash_revision=revision_hash.revision,
         )
 
     async def _hash_at_revision(self, revision: int) -> RevisionHash:
         steps = hash_records(self._calls.machine.store, max(0, revision))
         try:
-            for found in steps:
-                if found is not None:
-                    return found
+            for revision_hash in steps:
+                if revision_hash is not None:
+                    return revision_hash
                 await asyncio.sleep(0)
         finally:
             steps.close()

@@ -65,6 +65,7 @@ class LeaderLossMonitor:
     def __init__(self, replica: interface.Replicated[Result], patience_s: float) -> None:
         self._patience_s = patience_s
         self._timer: asyncio.TimerHandle | None = None
+        """The timer that notifies the callbacks. It starts when the leader is lost, and a new leader cancels it."""
         self._waiting: dict[Callable[[], object], None] = {}
         self.has_leader = replica.leadership.leader != 0
         replica.on_leadership(self._on_leadership_change)
@@ -103,7 +104,11 @@ class RequestContext:
         self.scheduler = StepScheduler()
         self.quota = Quota(lambda: self.machine.store, self.limits.quota_backend_bytes)
         self._header_term = 0
-        self._header_start = self._header_end = b""
+        """The Raft term for which `_header_start` and `_header_end` were serialized."""
+        self._header_start = b""
+        """The cached bytes of the response header that precede the value of the revision."""
+        self._header_end = b""
+        """The cached bytes of the response header that follow the value of the revision."""
         self.proposals_failed = 0
         """The number of proposals that failed or have an unknown outcome."""
         self.full_members: Collection[int] = ()
@@ -149,7 +154,9 @@ class RequestContext:
             if len(parts) < DIRECT_JOIN_PARTS_MAX and sum(map(len, parts)) <= SMALL_RESPONSE_BYTES:
                 return self.serialized_header(answer.revision) + b"".join(cast(list[bytes], parts))
         else:
-            parts = await self.scheduler.run(parts(WorkBudget(UNLIMITED if is_done else self.limits.answer_bytes_max)))
+            bytes_max = UNLIMITED if is_done else self.limits.answer_bytes_max
+            encoding_steps = parts(WorkBudget(bytes_max))
+            parts = await self.scheduler.run(encoding_steps)
         return await self.join_response_parts([self.serialized_header(answer.revision), *parts])
 
     async def join_response_parts(self, parts: list[Part]) -> bytes:
@@ -163,13 +170,13 @@ class RequestContext:
     def may_exceed_response_limit(self, requests: Iterable[RangeRequest | DeleteRangeRequest]) -> bool:
         """Returns whether the response could exceed its size limit if every matched key had a maximum-size value."""
         live = self.machine.store.live
-        found = 0
+        key_count = 0
         for request in requests:
             count = live.count(*key_range(request.key, request.range_end)) if request.range_end else 1
             if isinstance(request, RangeRequest) and request.limit > 0:
                 count = min(count, request.limit)
-            found += max(count, 1)  # Counting empty ranges bounds this loop.
-            if found * self.limits.request_bytes_max > self.limits.answer_bytes_max:
+            key_count += max(count, 1)  # Counting empty ranges bounds this loop.
+            if key_count * self.limits.request_bytes_max > self.limits.answer_bytes_max:
                 return True
         return False
 

@@ -57,7 +57,8 @@ def denial_of(principal: Principal) -> errors.EtcdError:
     """Returns etcd's error for a client that lacks a permission."""
     if principal.policy is None:
         return errors.INVALID_AUTH_TOKEN
-    return errors.USER_EMPTY if principal.name == ANONYMOUS and not principal.user_id else errors.PERMISSION_DENIED
+    is_anonymous = principal.name == ANONYMOUS and not principal.user_id
+    return errors.USER_EMPTY if is_anonymous else errors.PERMISSION_DENIED
 
 
 def call_authorized(
@@ -66,7 +67,10 @@ def call_authorized(
     """Returns the call of a unary method. It raises RequestRejected unless the client may access all its keys."""
     principal = getattr(context, "principal", None)  # The calls that servicers make to each other have none.
     is_checked_by_pipeline = type(request) is pb.PutRequest and not (request.lease or request.prev_kv)
-    if is_checked_by_pipeline or principal is None or (principal.allows("write") and principal.allows("read")):
+    if is_checked_by_pipeline or principal is None:
+        return method(request)
+    may_access_all_keys = principal.allows("write") and principal.allows("read")
+    if may_access_all_keys:
         return method(request)
     return _authorize_and_call(calls, context, principal, method, request)
 
@@ -99,15 +103,20 @@ async def _authorize_and_call(
 
 def _all_members_check_writable_keys(calls: RequestContext) -> bool:
     table = calls.machine.members
-    ids = {*table, *(member.id for member in members_of(table) or calls.identity.members)}
-    return all(each in table and (table[each].is_removed or table[each].checks_writable_keys) for each in ids)
+    members = members_of(table) or calls.identity.members
+    if any(member.id not in table for member in members):
+        return False
+    return all(attributes.is_removed or attributes.checks_writable_keys for attributes in table.values())
 
 
 def _writable_keys(principal: Principal) -> WritableKeys:
     if (policy := principal.policy) is None:
         raise errors.RequestRejected(errors.INVALID_AUTH_TOKEN)
-    allowed, denied = ([WritableKeys.Range(start=a, end=b) for a, b in each] for each in policy.ranges("write"))
-    return WritableKeys(allowed=allowed, denied=denied)
+    allowed, denied = policy.ranges("write")
+    return WritableKeys(
+        allowed=[WritableKeys.Range(start=start, end=end) for start, end in allowed],
+        denied=[WritableKeys.Range(start=start, end=end) for start, end in denied],
+    )
 
 
 def authorize_lease(calls: RequestContext, context: Context, action: str, lease_id: int) -> None:

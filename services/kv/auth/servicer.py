@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable
+from operator import attrgetter
 from typing import Any
 
 from grpc import StatusCode
@@ -16,7 +17,7 @@ from cluster.users.directory import Directory
 from cluster.users.logins import LoginThrottled
 from cluster.users.passwords import BCRYPT, CREDENTIAL_BYTES_MAX, make_bcrypt_verifier, make_verifiers
 from cluster.users.process_users import ProcessUsers
-from cluster.users.records import BUILT_IN_ROLES, Verifier
+from cluster.users.records import BUILT_IN_ROLES, Grant, Role, Verifier
 from net.rpc.servicers import Behavior
 from runtime import Randomness
 from runtime.tasks import wait_for_event
@@ -64,8 +65,9 @@ class UserStoreAuthServicer:
             except RequestRejected as rejected:
                 await abort_with_error(context, rejected.refusal)
             except ChangeRejected as rejected:
-                code = StatusCode.PERMISSION_DENIED if rejected.reason == "out of scope" else None
-                await abort_with_error(context, EtcdError(code or StatusCode.INVALID_ARGUMENT, f"orrery: {rejected}"))
+                is_denied = rejected.reason == "out of scope"
+                code = StatusCode.PERMISSION_DENIED if is_denied else StatusCode.INVALID_ARGUMENT
+                await abort_with_error(context, EtcdError(code, f"orrery: {rejected}"))
             except KvError:
                 await abort_with_error(context, errors.TIMED_OUT)
             self._calls.fill_header(response.header)
@@ -133,7 +135,8 @@ class UserStoreAuthServicer:
         return pb.AuthUserGetResponse(roles=etcd_roles_of(directory.users[request.name]))
 
     async def user_list(self, request: pb.AuthUserListRequest, context: Any) -> pb.AuthUserListResponse:
-        return pb.AuthUserListResponse(users=sorted(_user_names(await self._users.store.load())))
+        directory = await self._users.store.load()
+        return pb.AuthUserListResponse(users=sorted(_user_names(directory)))
 
     async def user_delete(self, request: pb.AuthUserDeleteRequest, context: Any) -> pb.AuthUserDeleteResponse:
         def edit(change: Change) -> None:
@@ -163,7 +166,8 @@ class UserStoreAuthServicer:
         def edit(change: Change) -> None:
             _require(request.user in _user_names(change.directory), errors.USER_NOT_FOUND)
             _require(role == ROOT or role in _role_names(change.directory), errors.ROLE_NOT_FOUND)
-            if role not in (roles := change.user(request.user).roles):
+            roles = change.user(request.user).roles
+            if role not in roles:
                 change.update_user(request.user, roles=(*roles, role))
 
         await self._commit(edit, context)
@@ -197,15 +201,18 @@ class UserStoreAuthServicer:
 
     async def role_get(self, request: pb.AuthRoleGetRequest, context: Any) -> pb.AuthRoleGetResponse:
         caller = self._access.find_user(context.principal.name)
-        self._require_admin(context, unless=caller is not None and assigned_role_name(request.role) in caller.roles)
+        caller_has_role = caller is not None and assigned_role_name(request.role) in caller.roles
+        self._require_admin(context, unless=caller_has_role)
         directory = await self._users.store.load()
         role = directory.roles[_existing_role(directory, request.role)]
-        return pb.AuthRoleGetResponse(perm=to_permissions(BUILT_IN_ROLES[ROOT] if request.role == ROOT else role))
+        if request.role == ROOT:
+            role = BUILT_IN_ROLES[ROOT]
+        return pb.AuthRoleGetResponse(perm=to_permissions(role))
 
     async def role_list(self, request: pb.AuthRoleListRequest, context: Any) -> pb.AuthRoleListResponse:
-        return pb.AuthRoleListResponse(
-            roles=sorted({*map(etcd_role_name, _role_names(await self._users.store.load()))})
-        )
+        directory = await self._users.store.load()
+        names = {etcd_role_name(name) for name in _role_names(directory)}
+        return pb.AuthRoleListResponse(roles=sorted(names))
 
     async def role_delete(self, request: pb.AuthRoleDeleteRequest, context: Any) -> pb.AuthRoleDeleteResponse:
         def edit(change: Change) -> None:
@@ -231,8 +238,9 @@ class UserStoreAuthServicer:
 
         def edit(change: Change) -> None:
             role = change.role(_existing_role(change.directory, request.name))
-            others = [each for each in role.grants if each.deny or (each.start, each.end) != (grant.start, grant.end)]
-            change.update_role(role.name, grants=tuple(sorted([*others, grant], key=lambda each: each.start)))
+            grants = [*_grants_without(role, (grant.start, grant.end)), grant]
+            grants.sort(key=attrgetter("start"))
+            change.update_role(role.name, grants=tuple(grants))
 
         await self._commit(edit, context)
         return pb.AuthRoleGrantPermissionResponse()
@@ -244,7 +252,7 @@ class UserStoreAuthServicer:
 
         def edit(change: Change) -> None:
             role = change.role(_existing_role(change.directory, request.role))
-            remaining = tuple(each for each in role.grants if each.deny or (each.start, each.end) != interval)
+            remaining = _grants_without(role, interval)
             _require(remaining != role.grants, errors.PERMISSION_NOT_GRANTED)
             change.update_role(role.name, grants=remaining)
 
@@ -257,7 +265,9 @@ class UserStoreAuthServicer:
         return directory.requirements.get(SERVICE, self._access.is_required)
 
     def _protect_root(self, change: Change, *names: str) -> None:
-        _require({*names} != {ROOT} or not self._is_enabled(change.directory), errors.INVALID_AUTH_MANAGEMENT)
+        """Rejects a change that names only root (the user, the role or both) while authentication is enabled."""
+        if set(names) == {ROOT} and self._is_enabled(change.directory):
+            raise RequestRejected(errors.INVALID_AUTH_MANAGEMENT)
 
     def _require_admin(self, context: Any, *, unless: bool = False) -> None:
         _require(unless or authorize_call(context, "admin"), denial_of(context.principal))
@@ -276,7 +286,8 @@ class UserStoreAuthServicer:
         try:
             while self._access.directory is None or self._access.directory.version < version:
                 changed.clear()
-                _require(await wait_for_event(changed, self._calls.limits.request_timeout_s), errors.TIMED_OUT)
+                has_changed = await wait_for_event(changed, self._calls.limits.request_timeout_s)
+                _require(has_changed, errors.TIMED_OUT)
         finally:
             unsubscribe()
 
@@ -298,6 +309,11 @@ class UserStoreAuthServicer:
 def _require(condition: bool, error: EtcdError) -> None:
     if not condition:
         raise RequestRejected(error)
+
+
+def _grants_without(role: Role, interval: tuple[bytes, bytes]) -> tuple[Grant, ...]:
+    """Returns a role's grants except those that allow exactly `interval`. Denials are always retained."""
+    return tuple(grant for grant in role.grants if grant.deny or (grant.start, grant.end) != interval)
 
 
 def _user_names(directory: Directory) -> set[str]:

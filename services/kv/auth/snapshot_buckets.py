@@ -9,7 +9,7 @@ Only the users and roles of etcd's Auth API are written. The others have no bcry
 
 import hashlib
 import re
-from collections.abc import Iterator
+from collections.abc import Container
 
 from google.protobuf.message import DecodeError
 
@@ -33,34 +33,40 @@ from storage.bolt import BadBoltFile, BoltFile
 
 _BCRYPT_HASH = re.compile(rb"\$2[aby]\$(?:0[4-9]|1[0-6])\$[./A-Za-z0-9]{21}[.Oeu][./A-Za-z0-9]{31}").fullmatch
 """Matches a bcrypt hash with a cost of at most 16, whose verification takes a few seconds."""
+_USER_ID_LENGTH = 24
 
 
 def write_auth_buckets(directory: Directory, *, is_required: bool) -> dict[bytes, list[tuple[bytes, bytes]]]:
     """Returns the sorted records of the auth buckets. Authentication is enabled only if etcd has an administrator."""
-    roles = {
-        etcd_role_name(name): auth_pb2.Role(name=etcd_role_name(name).encode(), keyPermission=to_permissions(role))
-        for name, role in directory.roles.items()
-        if role.scope == SERVICE and not any(grant.deny for grant in role.grants)
-    }
-    users = {
-        name: auth_pb2.User(
-            name=name.encode(),
-            password=user.verifiers[BCRYPT].salt if BCRYPT in user.verifiers else b"",
-            # etcd cannot express a denial, so a user with one gets no roles instead of more access.
-            roles=[]
-            if any(grant.deny for grant in directory.grants(user, SERVICE))
-            else [role for role in etcd_roles_of(user) if role in roles or role == ROOT],
-            options=auth_pb2.UserAddOptions(no_password=NO_PASSWORD in user.attributes),
-        )
-        for name, user in directory.users.items()
-        if user.scope == SERVICE
-    }
+    roles: dict[str, auth_pb2.Role] = {}
+    for stored_name, role in directory.roles.items():
+        if role.scope != SERVICE or any(grant.deny for grant in role.grants):
+            continue
+        name = etcd_role_name(stored_name)
+        roles[name] = auth_pb2.Role(name=name.encode(), keyPermission=to_permissions(role))
+    users: dict[str, auth_pb2.User] = {}
+    for name, user in directory.users.items():
+        if user.scope == SERVICE:
+            users[name] = _to_etcd_user(name, user, directory, roles)
     is_enabled = is_required and ROOT in users and ROOT in users[ROOT].roles
+    auth_revision = directory.version + 1
     return {
-        b"auth": [(b"authEnabled", bytes([is_enabled])), (b"authRevision", (directory.version + 1).to_bytes(8, "big"))],
-        b"authUsers": sorted((each.name, each.SerializeToString()) for each in users.values()),
-        b"authRoles": sorted((each.name, each.SerializeToString()) for each in roles.values()),
+        b"auth": [(b"authEnabled", bytes([is_enabled])), (b"authRevision", auth_revision.to_bytes(8, "big"))],
+        b"authUsers": sorted((user.name, user.SerializeToString()) for user in users.values()),
+        b"authRoles": sorted((role.name, role.SerializeToString()) for role in roles.values()),
     }
+
+
+def _to_etcd_user(name: str, user: User, directory: Directory, exported_roles: Container[str]) -> auth_pb2.User:
+    # A bcrypt verifier stores the entire hash in `salt`.
+    password_hash = user.verifiers[BCRYPT].salt if BCRYPT in user.verifiers else b""
+    # etcd cannot express a denial, so a user with one gets no roles instead of more access.
+    has_denial = any(grant.deny for grant in directory.grants(user, SERVICE))
+    roles = []
+    if not has_denial:
+        roles = [role for role in etcd_roles_of(user) if role in exported_roles or role == ROOT]
+    options = auth_pb2.UserAddOptions(no_password=NO_PASSWORD in user.attributes)
+    return auth_pb2.User(name=name.encode(), password=password_hash, roles=roles, options=options)
 
 
 def read_auth_buckets(database: BoltFile) -> list[Record]:
@@ -78,13 +84,16 @@ def read_auth_buckets(database: BoltFile) -> list[Record]:
 
 
 def _read_role(role: auth_pb2.Role) -> Role:
-    def valid_permissions() -> Iterator[auth_pb2.Permission]:
-        # Old versions of etcd stored permissions with empty ranges, which grant nothing.
-        return (each for each in role.keyPermission if each.range_end in (b"", b"\0") or each.key < each.range_end)
-
     if not role.name:
         raise ValueError("a role has no name")
-    return Role(stored_role_name(role.name.decode()), SERVICE, tuple(map(to_grant, valid_permissions())))
+    name = stored_role_name(role.name.decode())
+    grants = []
+    for permission in role.keyPermission:
+        # Old versions of etcd stored permissions with empty ranges, which grant nothing.
+        is_single_key_or_unbounded = permission.range_end in (b"", b"\0")
+        if is_single_key_or_unbounded or permission.key < permission.range_end:
+            grants.append(to_grant(permission))
+    return Role(name, SERVICE, tuple(grants))
 
 
 def _read_user(user: auth_pb2.User, roles: set[str]) -> User:
@@ -93,9 +102,10 @@ def _read_user(user: auth_pb2.User, roles: set[str]) -> User:
         raise ValueError(f"{name!r} is not a valid user name")
     if user.password and not _BCRYPT_HASH(user.password):
         raise ValueError(f"the password of {name!r} is not a bcrypt hash with a cost of at most 16")
+    user_id = hashlib.sha256(user.name + user.password).hexdigest()[:_USER_ID_LENGTH]
     return User(
         name,
-        hashlib.sha256(user.name + user.password).hexdigest()[:24],
+        user_id,
         SERVICE,
         roles=tuple(role for role in map(assigned_role_name, user.roles) if role in roles),
         verifiers={BCRYPT: Verifier(user.password, 0, b"", b"")} if user.password else {},

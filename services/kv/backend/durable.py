@@ -32,8 +32,10 @@ class OnDiskState(EngineBackedState):
         self._clock = clock
         self.stored = stored
         """The store of the kv records and of the most recent key index checkpoint."""
-        self._fresh: IndexCheckpoint | None = None
+        self._restored: IndexCheckpoint | None = None
+        """The store that holds a received snapshot, from `read_snapshot` until `commit_restore`; otherwise None."""
         self._retire: Callable[[], Awaitable[None]] | None = None
+        """The function that removes the previous storage, from `switch_to_store` until `persist`; otherwise None."""
         self.store: MvccStore = loaded.store
         self.members: dict[int, MemberAttributes] = loaded.members
         self.index = loaded.index
@@ -61,16 +63,16 @@ class OnDiskState(EngineBackedState):
         Raises ValueError without changing anything.
         """
         paced = await self.create_staging()
-        fresh = IndexCheckpoint(paced)
-        reader = SnapshotReader(fresh.records)
+        restored = IndexCheckpoint(paced)
+        reader = SnapshotReader(restored.records)
         async for chunk in chunks:
             reader.feed(chunk)
             # Write the records without metadata: the partial state takes effect only with `commit_restore`.
-            fresh.records.end_batch(())
+            restored.records.end_batch(())
             if paced.must_pause:
                 await paced.pause()
         self.store, self.members = reader.finish()
-        self._fresh = fresh
+        self._restored = restored
         return self.store, self.members
 
     # ---- DurableState
@@ -81,11 +83,12 @@ class OnDiskState(EngineBackedState):
 
     async def commit_restore(self, index: int, note: bytes) -> None:
         """Makes the state restored from a snapshot durable, and removes the previous state."""
-        assert self._fresh is not None, "nothing was restored"
+        assert self._restored is not None, "nothing was restored"
         self._mark_all_dirty()
-        self._end_batch(self._fresh, index, note)
+        self._end_batch(self._restored, index, note)
         await self.activate_staging()
-        self.stored, self._fresh = self._fresh, None
+        self.stored = self._restored
+        self._restored = None
 
     def switch_to_store(
         self, store: MvccStore, members: dict[int, MemberAttributes], retire: Callable[[], Awaitable[None]]

@@ -56,30 +56,33 @@ async def open_state(
 async def _open_and_migrate_state(
     name: EngineChoice, runtime: Runtime, directory: str, progress: Callable[[int, int], None], keep: bool
 ) -> DurableKvState:
+    """Opens the state in engine `name`. If another engine holds the state, copies it and removes the old files."""
     disk = runtime.disk
     log_directory = f"{directory}/{MEMORY_LOG_DIRECTORY}"
     has_log = await state_log_exists(disk, log_directory)
-    engine = await _detect_engine(disk, directory)
+    on_disk_name = await _detect_engine(disk, directory)
     if name == "auto":
-        name = engine if engine is not None and not has_log else "memory"
-    if name != "memory" and engine not in (None, name):
+        name = on_disk_name if on_disk_name is not None and not has_log else "memory"
+    if name != "memory" and on_disk_name not in (None, name):
         # Both on-disk engines use the same folders, so migrate through the memory engine and its log.
-        await (await _open_and_migrate_state("memory", runtime, directory, progress, keep)).close()
+        intermediate = await _open_and_migrate_state("memory", runtime, directory, progress, keep)
+        await intermediate.close()
         has_log = True
-    open_one = partial(_open_backend, runtime, directory, progress)
-    durable = await open_one(name, keep=keep)
+    open_backend = partial(_open_backend, runtime, directory, progress)
+    durable = await open_backend(name, keep=keep)
     if name == "memory":
-        other = engine
+        previous_name = on_disk_name
     elif has_log:
-        other = "memory"
+        previous_name = "memory"
     else:
-        other = None
-    if other is not None and keep and durable.index == 0:
-        await _copy_state(await open_one(other, keep=True), durable)
-        durable = await open_one(name, keep=True)
-    if other == "memory":
+        previous_name = None
+    if previous_name is not None and keep and durable.index == 0:
+        source = await open_backend(previous_name, keep=True)
+        await _copy_state(source, durable)
+        durable = await open_backend(name, keep=True)
+    if previous_name == "memory":
         await remove_state_log(disk, log_directory)
-    elif other is not None:
+    elif previous_name is not None:
         await remove_engines(disk, directory)
     return durable
 

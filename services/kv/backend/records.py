@@ -56,7 +56,7 @@ class BatchedRecords:
         if not self._pending:
             return stored
         # Buffered records are in key order and sort after all records in the engine.
-        pending = [item for item in self._pending.items() if (low is None or item[0] >= low) and item[0] < high]
+        pending = [(key, value) for key, value in self._pending.items() if (low is None or key >= low) and key < high]
         return chain(reversed(pending), stored) if reverse else chain(stored, pending)
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -90,7 +90,9 @@ class BatchedRecords:
 
     def end_batch(self, beside: Iterable[tuple[bytes, bytes | None]]) -> None:
         """Writes the batch's records and the metadata pairs in `beside` (keys >= RECORD_KEYS_END; None deletes)."""
-        self._write_pending([*beside, (PARTIAL_BATCH_KEY, None)] if self._is_partly_written else beside)
+        if self._is_partly_written:
+            beside = [*beside, (PARTIAL_BATCH_KEY, None)]
+        self._write_pending(beside)
         self._is_partly_written = False
 
     def _write_pending(self, beside: Iterable[tuple[bytes, bytes | None]]) -> None:

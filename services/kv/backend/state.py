@@ -30,6 +30,7 @@ FORMAT_VERSION = 1
 LEASE_PREFIX = RECORD_KEYS_END + b"lease"
 MEMBER_PREFIX = RECORD_KEYS_END + b"member"
 _ID_BYTES = 8
+_ID_MASK = (1 << (8 * _ID_BYTES)) - 1
 COMMIT_BUCKETS_S = tuple(0.001 * 2**power for power in range(14))
 """etcd's histogram buckets for commit and sync durations: 1 ms to 8.2 s."""
 
@@ -43,6 +44,7 @@ class LoadedState:
     index: int
     """The applied log index; 0 if the engine was empty."""
     note: bytes
+    """The replica's metadata, which is opaque to kv."""
 
 
 class DamagedState(ValueError):
@@ -64,14 +66,17 @@ async def load_state(index: IndexCheckpoint) -> LoadedState:
             raise DamagedState("the engine's revisions are invalid")
         store.restore_revisions(state.revision, state.compact_revision, state.reclaimed_to)
         store.leases.epoch = state.lessor_epoch
-        for _, lease in _scan_by_id(engine, LEASE_PREFIX):
-            kept = LeaseTableMessage.Lease.FromString(lease)
-            store.leases.add(Lease(kept.id, kept.ttl_s, kept.remaining_ttl_s))
+        for _, value in _scan_by_id(engine, LEASE_PREFIX):
+            lease = LeaseTableMessage.Lease.FromString(value)
+            store.leases.add(Lease(lease.id, lease.ttl_s, lease.remaining_ttl_s))
         # Ignore the records of a partly written batch. They are ahead of the state and will be replayed.
-        end = revision_start_key(state.revision + 1) if engine.get(PARTIAL_BATCH_KEY) is not None else None
+        has_partial_batch = engine.get(PARTIAL_BATCH_KEY) is not None
+        end = revision_start_key(state.revision + 1) if has_partial_batch else None
         with gc_paused():
             await index.load_index(store, state.indexed_revision, end)
-        members = {number: MemberAttributes.FromString(data) for number, data in _scan_by_id(engine, MEMBER_PREFIX)}
+        members = {}
+        for member_id, value in _scan_by_id(engine, MEMBER_PREFIX):
+            members[member_id] = MemberAttributes.FromString(value)
     except DamagedState:
         raise
     except (DecodeError, ValueError) as error:
@@ -103,11 +108,11 @@ def metadata_writes(
     yield STATE_KEY, state.SerializeToString()
     for lease_id in leases_changed:
         lease = store.leases.get(lease_id)
-        kept = None
+        serialized = None
         if lease is not None:
             message = LeaseTableMessage.Lease(id=lease.id, ttl_s=lease.ttl_s, remaining_ttl_s=lease.remaining_ttl_s)
-            kept = message.SerializeToString()
-        yield LEASE_PREFIX + _encode_id(lease_id), kept
+            serialized = message.SerializeToString()
+        yield LEASE_PREFIX + _encode_id(lease_id), serialized
     for member_id in members_changed:
         yield MEMBER_PREFIX + _encode_id(member_id), members[member_id].SerializeToString()
 
@@ -119,4 +124,4 @@ def _scan_by_id(reader: EngineReader, prefix: bytes) -> Iterator[tuple[int, byte
 
 def _encode_id(number: int) -> bytes:
     # Lease ids are int64 and may be negative in a request; the table is keyed by their two's complement.
-    return (number & (1 << 8 * _ID_BYTES) - 1).to_bytes(_ID_BYTES, "big")
+    return (number & _ID_MASK).to_bytes(_ID_BYTES, "big")

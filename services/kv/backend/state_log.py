@@ -138,31 +138,33 @@ class LoggedMemoryEngine(MemoryEngine):
         records = snapshot.scan(low, high)
         if low is None or not self.removed_tombstones:
             return snapshot, records
-        return snapshot, merge(
-            records, sorted(item for item in self.removed_tombstones.items() if low <= item[0] < high)
-        )
+        tombstones = sorted((key, record) for key, record in self.removed_tombstones.items() if low <= key < high)
+        return snapshot, merge(records, tombstones)
 
 
 class LoggedState:
     """A member's key-value state, held in memory and persisted in an append-only log of changes."""
 
-    def __init__(self, wal: Wal, runtime: Runtime, found: "_LogReplay", store: MvccStore) -> None:
-        """Creates the state from `found`, the result of replaying the log. Callers use `open` instead."""
-        commit = found.commit
+    def __init__(self, wal: Wal, runtime: Runtime, replay: "_LogReplay", store: MvccStore) -> None:
+        """Creates the state from `replay`, the result of replaying the log. Callers use `open` instead."""
+        commit = replay.commit
         self.commits = Distribution(COMMIT_BUCKETS_S)
         self.store = store
-        self.members = found.members
+        self.members = replay.members
         self.index = commit.index
         self.replica_metadata = commit.note
         self.wal = wal
         self._clock = runtime.clock
         self._index = commit.index
+        """The applied Raft log index that the next commit records."""
         self._note: Callable[[], bytes] = lambda: commit.note
+        """A function that returns the replica's metadata as of `_index`."""
         self._leases_changed: dict[int, None] = {}
         self._written_revision = commit.revision
-        self._written_rows = found.rows
+        self._written_rows = replay.rows
         """The number of record and lease rows in the log, including garbage."""
         self._must_rewrite = False
+        """Whether `mark_garbage` has requested that the next `persist` write the full state."""
         self._writing = asyncio.Lock()
 
     @staticmethod
@@ -183,19 +185,19 @@ class LoggedState:
             wal, records = await Wal.open(
                 runtime.disk, directory, random=runtime.random, clock=runtime.clock, segment_bytes_max=SEGMENT_BYTES
             )
-            found = _LogReplay()
-            done = 0
+            replay = _LogReplay()
+            bytes_read = 0
             with gc_paused():
                 async for _, payload in records:
-                    await found.apply_frame(_decoder.decode(payload))
-                    done += len(payload)
-                    progress(done, wal.bytes_total)
-                store = await found.build_store()
+                    await replay.apply_frame(_decoder.decode(payload))
+                    bytes_read += len(payload)
+                    progress(bytes_read, wal.bytes_total)
+                store = await replay.build_store()
         except WalCorrupted as damage:
             raise DamagedState(str(damage)) from damage
         except (*DECODE_ERRORS, DecodeError, ValueError, IndexError) as error:
             raise DamagedState(f"the log of the state has invalid content: {error}") from error
-        return LoggedState(wal, runtime, found, store)
+        return LoggedState(wal, runtime, replay, store)
 
     # ---- for the state machine
 
@@ -251,11 +253,10 @@ class LoggedState:
 
     def _is_mostly_garbage(self) -> bool:
         engine = self.engine
-        alive = engine.count + len(self.store.leases)
-        return (
-            self._written_rows > 2 * alive + GARBAGE_ROWS_MIN
-            or self.wal.bytes_total > 2 * engine.size_bytes + GARBAGE_BYTES_MIN
-        )
+        live_rows = engine.count + len(self.store.leases)
+        has_excess_rows = self._written_rows > 2 * live_rows + GARBAGE_ROWS_MIN
+        has_excess_bytes = self.wal.bytes_total > 2 * engine.size_bytes + GARBAGE_BYTES_MIN
+        return has_excess_rows or has_excess_bytes
 
     @property
     def engine(self) -> LoggedMemoryEngine:
@@ -264,13 +265,15 @@ class LoggedState:
         return engine
 
     async def _write_frame_group(self, *, whole: bool) -> None:
+        """Appends the changes since the last group or, if `whole`, the full state, which replaces earlier groups."""
         begin_s = self._clock.monotonic_s()
         async with self._writing:
             # Capture a consistent state before the first await, because later batches may be applied during the write.
             store = self.store
             first_lsn = self.wal.next_lsn
             leases_changed, self._leases_changed = self._leases_changed, {}
-            leases = _iter_lease_frames(store.leases, [lease.id for lease in store.leases] if whole else leases_changed)
+            lease_ids = [lease.id for lease in store.leases] if whole else leases_changed
+            leases = _build_lease_frames(store.leases, lease_ids)
             commit = CommitFrame(
                 self._index,
                 store.revision,
@@ -281,11 +284,10 @@ class LoggedState:
             )
             rows = 0
             engine = self.engine
-            snapshot, records = engine.scan_with_tombstones(
-                None if whole else revision_start_key(self._written_revision + 1),
-                revision_start_key(commit.revision + 1),
-            )
-            gone, engine.removed_tombstones = engine.removed_tombstones, {}
+            low = None if whole else revision_start_key(self._written_revision + 1)
+            high = revision_start_key(commit.revision + 1)
+            snapshot, records = engine.scan_with_tombstones(low, high)
+            removed_tombstones, engine.removed_tombstones = engine.removed_tombstones, {}
             if whole:
                 self.wal.start_new_segment()
                 self._must_rewrite = False
@@ -302,7 +304,7 @@ class LoggedState:
             except BaseException:
                 # Restore the pending changes for the next attempt.
                 self._leases_changed = leases_changed | self._leases_changed
-                engine.removed_tombstones = gone | engine.removed_tombstones
+                engine.removed_tombstones = removed_tombstones | engine.removed_tombstones
                 raise
             finally:
                 snapshot.close()
@@ -318,10 +320,11 @@ class _LogReplay:
     """Rebuilds the store at startup by replaying the frames of the state log."""
 
     def __init__(self) -> None:
-        self.commit = CommitFrame(0, 1, -1, 0, b"", [])
+        self.commit = CommitFrame(index=0, revision=1, compact_revision=-1, lessor_epoch=0, note=b"", members=[])
         self.members: dict[int, MemberAttributes] = {}
         self.rows = 0
         self._group: list[Frame] = []
+        """The frames since the last Begin, which take effect at the Commit. Empty outside a group."""
         self._reset()
 
     def _reset(self) -> None:
@@ -358,7 +361,8 @@ class _LogReplay:
                 self._records_bytes += sum(map(len, names)) + sum(map(len, frame.records))
                 self.rows += len(frame.records)
             elif isinstance(frame, LeasesFrame):
-                self._leases.update((lease[0], lease) for lease in frame.granted)
+                for lease_id, ttl_s, remaining_ttl_s in frame.granted:
+                    self._leases[lease_id] = (lease_id, ttl_s, remaining_ttl_s)
                 for lease_id in frame.ended:
                     self._leases.pop(lease_id, None)
                 self.rows += len(frame.granted) + len(frame.ended)
@@ -370,7 +374,8 @@ class _LogReplay:
         commit = self.commit
         if commit.revision < 1 or not -1 <= commit.compact_revision <= commit.revision:
             raise ValueError("invalid revisions")
-        store = MvccStore(LoggedMemoryEngine.from_tree(self._records.finish(), self._records_bytes), LeaseTable())
+        engine = LoggedMemoryEngine.from_tree(self._records.finish(), self._records_bytes)
+        store = MvccStore(engine, LeaseTable())
         store.restore_revisions(commit.revision, commit.compact_revision)
         store.leases.epoch = commit.lessor_epoch
         for lease in self._leases.values():
@@ -418,27 +423,32 @@ def _build_rows_frame(rows: IndexRows, records: list[bytes]) -> RowsFrame:
 async def _iter_rows_frames(records: Iterable[tuple[bytes, bytes]]) -> AsyncIterator[RowsFrame]:
     """Yields state log frames for `records`, with index rows sorted so that startup need not sort them."""
     rows = IndexRows([], [], [], [], [])
-    gathered = list[bytes]()
+    frame_records = list[bytes]()
     size = 0
     for names, values in batch_records(records):
         rows.extend(IndexRows.from_records(names, values))
-        gathered += values
+        frame_records += values
         size += sum(map(len, values))
-        if len(gathered) >= FRAME_ROWS or size >= APPEND_BYTES:
-            yield _build_rows_frame(rows, gathered)
+        if len(frame_records) >= FRAME_ROWS or size >= APPEND_BYTES:
+            yield _build_rows_frame(rows, frame_records)
             rows = IndexRows([], [], [], [], [])
-            gathered = []
+            frame_records = []
             size = 0
         await asyncio.sleep(0)
-    if gathered:
-        yield _build_rows_frame(rows, gathered)
+    if frame_records:
+        yield _build_rows_frame(rows, frame_records)
 
 
-def _iter_lease_frames(table: LeaseTable, changed: Iterable[int]) -> list[LeasesFrame]:
+def _build_lease_frames(table: LeaseTable, changed: Iterable[int]) -> list[LeasesFrame]:
     frames = []
     ids = iter(changed)
     while part := list(islice(ids, FRAME_LEASES_MAX)):
-        present = [lease for lease in map(table.get, part) if lease is not None]
-        granted = [(lease.id, lease.ttl_s, lease.remaining_ttl_s) for lease in present]
-        frames.append(LeasesFrame(granted, [lease_id for lease_id in part if table.get(lease_id) is None]))
+        frame = LeasesFrame(granted=[], ended=[])
+        for lease_id in part:
+            lease = table.get(lease_id)
+            if lease is None:
+                frame.ended.append(lease_id)
+            else:
+                frame.granted.append((lease.id, lease.ttl_s, lease.remaining_ttl_s))
+        frames.append(frame)
     return frames

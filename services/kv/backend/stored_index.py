@@ -1,6 +1,6 @@
 """A checkpoint of the key index, stored in the engine so that startup need not read all records.
 
-    0xff "index" revision number    an KeyIndexPart: some live keys, or some deleted keys with history
+    0xff "index" revision number    a KeyIndexPart: some live keys, or some deleted keys with history
     0xff "gone" record's key        a tombstone written after the checkpoint that compaction has removed
 
 The current index is the checkpoint plus the later records, which are the last ones in the engine; a key's newest record
@@ -56,14 +56,18 @@ class IndexCheckpoint:
         self.records = BatchedRecords(paced)
         self.revision = 0
         """The revision of the checkpoint; 0 if there is none."""
-        self._parts: list[bytes] = []
+        self._part_keys: list[bytes] = []
+        """The engine keys of the current checkpoint's parts."""
         self._obsolete_keys: list[bytes] = []
+        """The engine keys of parts that belong to an older or an incomplete checkpoint."""
 
     # ---- writing
 
     def is_due(self, store: MvccStore) -> bool:
         """Returns whether replaying the records since the checkpoint would take too long."""
-        return self.records.written >= max(RECORDS_MIN, (len(store.live) + len(store.dead)) // KEYS_PER_REPLAYED_RECORD)
+        key_count = len(store.live) + len(store.dead)
+        replay_records_max = max(RECORDS_MIN, key_count // KEYS_PER_REPLAYED_RECORD)
+        return self.records.written >= replay_records_max
 
     async def write_checkpoint(self, store: MvccStore) -> None:
         """Checkpoints the current index. Batches may be applied meanwhile, but no command may be partly applied."""
@@ -74,24 +78,33 @@ class IndexCheckpoint:
         records.written = 0
         records.kept_from = records.kept_from or bound
         await self._delete_keys(self._obsolete_keys)
-        names = self._obsolete_keys = []
-        for part in parts:
-            names.append(INDEX_PREFIX + revision_start_key(revision) + b"%08x" % len(names))
-            await self._write_batch([(names[-1], _encode(part))])
+        # The new parts count as obsolete until the checkpoint is complete, so that a retry deletes them.
+        part_keys = self._obsolete_keys = []
+        for number, part in enumerate(parts):
+            part_key = INDEX_PREFIX + revision_start_key(revision) + b"%08x" % number
+            part_keys.append(part_key)
+            await self._write_batch([(part_key, _encode(part))])
         # The engine preserves write order, so all parts are durable if this is.
         state = StoredState.FromString(self.paced.get(STATE_KEY) or b"")
         state.indexed_revision = self.revision = revision
         records.kept_from = bound
-        self._parts, self._obsolete_keys = names, self._parts
+        self._obsolete_keys = self._part_keys
+        self._part_keys = part_keys
         await self._write_batch([(STATE_KEY, state.SerializeToString())])
         await self._delete_keys(self._obsolete_keys)
         self._obsolete_keys = []
+        await self._delete_tombstone_copies(bound)
+
+    async def _delete_tombstone_copies(self, bound: bytes) -> None:
+        """Deletes the copies of removed tombstones before the record key `bound`, which the checkpoint covers."""
         low = REMOVED_TOMBSTONE_PREFIX
-        while gone := [
-            name for name, _ in islice(self.paced.scan(low, REMOVED_TOMBSTONE_PREFIX + bound), KEYS_AT_ONCE)
-        ]:
-            await self._delete_keys(gone)
-            low = gone[-1] + b"\0"
+        high = REMOVED_TOMBSTONE_PREFIX + bound
+        while True:
+            names = [name for name, _ in islice(self.paced.scan(low, high), KEYS_AT_ONCE)]
+            if not names:
+                return
+            await self._delete_keys(names)
+            low = names[-1] + b"\0"
 
     async def _delete_keys(self, names: list[bytes]) -> None:
         await self._write_batch([(name, None) for name in names])
@@ -120,11 +133,12 @@ class IndexCheckpoint:
             return
         self.records.kept_from = revision_start_key(revision + 1)
         self.revision = revision
-        gone = self.paced.scan(
+        removed_tombstones = self.paced.scan(
             REMOVED_TOMBSTONE_PREFIX + self.records.kept_from, REMOVED_TOMBSTONE_PREFIX + RECORD_KEYS_END
         )
-        copies = ((name.removeprefix(REMOVED_TOMBSTONE_PREFIX), record) for name, record in gone)
-        async for rows in self._parse_rows(merge(self.records.scan(self.records.kept_from, end), copies)):
+        copies = ((name.removeprefix(REMOVED_TOMBSTONE_PREFIX), record) for name, record in removed_tombstones)
+        later_records = merge(self.records.scan(self.records.kept_from, end), copies)
+        async for rows in self._parse_rows(later_records):
             for row in zip(*rows, strict=True):
                 store.index_parsed_record(*row)
             leased += [key for key, lease in zip(rows.keys, rows.leases, strict=True) if lease]
@@ -143,15 +157,18 @@ class IndexCheckpoint:
         dead: BTreeBuilder[bytes, KeyHistory] = BTreeBuilder()
         leased: list[bytes] = []
         for name, data in self.paced.scan(INDEX_PREFIX, INDEX_PREFIX + RECORD_KEYS_END):
-            if not revision or not name.startswith(INDEX_PREFIX + revision_start_key(revision)):
+            is_current = revision != 0 and name.startswith(INDEX_PREFIX + revision_start_key(revision))
+            if not is_current:
                 self._obsolete_keys.append(name)
                 continue
-            self._parts.append(name)
+            self._part_keys.append(name)
             part = _decode(data)
+            builder = live if part.exist else dead
             for leaf in part.leaves:
-                (live if part.exist else dead).add_packed(leaf)
+                builder.add_packed(leaf)
                 if leaf.is_leased:
-                    leased += [key for key, history in zip(*leaf.unpack(), strict=True) if history.lease]
+                    keys, histories = leaf.unpack()
+                    leased += [key for key, history in zip(keys, histories, strict=True) if history.lease]
             await asyncio.sleep(0)
         store.live = live.finish()
         store.dead = dead.finish()

@@ -37,18 +37,24 @@ class LeaseExpiry:
         """Starts tracking the deadlines of all leases. Called when this member becomes the leader."""
         self.stop()
         self.is_running = True
-        count = 0
-        ends = sorted((now_s + grace_s + (lease.remaining_ttl_s or lease.ttl_s), lease.id) for lease in leases)
-        second = 0.0
-        for end, lease_id in ends:
-            if end >= second + 1:
-                second = end
-                count = 0
-            count += 1
-            if len(ends) >= SPREAD_FROM_LEASES and count > EXPIRATIONS_PER_SECOND:
-                second = second + 1
-                count = 1
-            self._set_deadline(lease_id, max(end, second), now_s)
+        deadlines = []
+        for lease in leases:
+            ttl_s = lease.remaining_ttl_s or lease.ttl_s
+            deadlines.append((now_s + grace_s + ttl_s, lease.id))
+        deadlines.sort()
+        must_spread = len(deadlines) >= SPREAD_FROM_LEASES
+        # Fill windows of one second. The leases that exceed a window's limit are postponed to the next one.
+        window_start_s = 0.0
+        window_count = 0
+        for deadline, lease_id in deadlines:
+            if deadline >= window_start_s + 1:
+                window_start_s = deadline
+                window_count = 0
+            window_count += 1
+            if must_spread and window_count > EXPIRATIONS_PER_SECOND:
+                window_start_s += 1
+                window_count = 1
+            self._set_deadline(lease_id, max(deadline, window_start_s), now_s)
 
     def stop(self) -> None:
         self.is_running = False
@@ -81,10 +87,10 @@ class LeaseExpiry:
 
     def pop_expired(self, now_s: float) -> list[int]:
         """Returns expired leases to revoke. Each is returned again after EXPIRE_RETRY_S if it still exists."""
-        over = self._due.pop_due(now_s, EXPIRE_BATCH_MAX)
-        for lease_id in over:
+        expired = self._due.pop_due(now_s, EXPIRE_BATCH_MAX)
+        for lease_id in expired:
             self._due.set(lease_id, now_s + EXPIRE_RETRY_S)
-        return over
+        return expired
 
     def pop_checkpoints(self, now_s: float) -> list[tuple[int, int]]:
         """Returns (ID, remaining seconds) of the leases that are due for a checkpoint."""

@@ -106,7 +106,10 @@ class Lessor(ChangeObserver):
             else:
                 # Renew all of them without awaiting, because the confirmation is valid only at this moment.
                 ttls = [self._try_fast_renew(lease_id, epoch) for lease_id in lease_ids]
-                return [ttl or await self.renew(lease_id) for ttl, lease_id in zip(ttls, lease_ids, strict=True)]
+                for position, lease_id in enumerate(lease_ids):
+                    if not ttls[position]:
+                        ttls[position] = await self.renew(lease_id)
+                return ttls
         return await asyncio.gather(*map(self.renew, lease_ids))
 
     def _try_fast_renew(self, lease_id: int, epoch: int) -> int:
@@ -115,12 +118,9 @@ class Lessor(ChangeObserver):
         """
         lease = self._leases().get(lease_id)
         now_s = self._clock.monotonic_s()
-        if (
-            lease is None
-            or lease.remaining_ttl_s
-            or not self._is_primary_lessor(epoch)
-            or self._expiry.is_expired(lease_id, now_s)
-        ):
+        if lease is None or lease.remaining_ttl_s:
+            return 0
+        if not self._is_primary_lessor(epoch) or self._expiry.is_expired(lease_id, now_s):
             return 0
         self._expiry.renew(lease, now_s)
         return lease.ttl_s
@@ -166,8 +166,10 @@ class Lessor(ChangeObserver):
         if lease is None:
             return TimeLeft(ttl_s=-1)
         remaining_s = self._expiry.remaining_s(lease_id, self._clock.monotonic_s())
-        tied = sort_incrementally([(key, key) for key in lease.keys] if keys else [], WorkBudget())
-        return TimeLeft(ttl_s=int(remaining_s), granted_ttl_s=lease.ttl_s, keys=await self._scheduler.run(tied))
+        attached_keys = lease.keys if keys else ()
+        sorting = sort_incrementally([(key, key) for key in attached_keys], WorkBudget())
+        sorted_keys = await self._scheduler.run(sorting)
+        return TimeLeft(ttl_s=int(remaining_s), granted_ttl_s=lease.ttl_s, keys=sorted_keys)
 
     # ---- the task
 
@@ -201,9 +203,9 @@ class Lessor(ChangeObserver):
         if not self._expiry.is_running:
             return
         epoch = self._leases().epoch
-        over = self._expiry.pop_expired(now_s)
-        if over:
-            await self._propose(commands.LEASE_EXPIRE, LeaseExpire(epoch=epoch, ids=over))
+        expired = self._expiry.pop_expired(now_s)
+        if expired:
+            await self._propose(commands.LEASE_EXPIRE, LeaseExpire(epoch=epoch, ids=expired))
         checkpoints = self._expiry.pop_checkpoints(now_s)
         if checkpoints:
             await self._propose_checkpoints(epoch, checkpoints)
@@ -296,16 +298,18 @@ class Lessor(ChangeObserver):
         await self._replica.propose(commands.encode(tag, message), timeout_s=self._request_timeout_s)
 
     async def _call_on_leader(
-        self, here: Callable[[], Awaitable[AnswerT]], elsewhere: Callable[[int], Awaitable[AnswerT]]
+        self, call_local: Callable[[], Awaitable[AnswerT]], call_remote: Callable[[int], Awaitable[AnswerT]]
     ) -> AnswerT:
-        """Calls `here()` if this member leads, else `elsewhere(leader)`, retrying until timeout (RequestRejected)."""
+        """Runs a call on the leader, which may be this member. Retries, and raises RequestRejected on timeout."""
         try:
             async with asyncio.timeout(self._request_timeout_s):
                 while True:
                     leadership = self._replica.leadership
                     if leadership.leader:
                         try:
-                            return await (here() if leadership.is_self else elsewhere(leadership.leader))
+                            if leadership.is_self:
+                                return await call_local()
+                            return await call_remote(leadership.leader)
                         except NotPrimaryLessor:
                             pass
                     await asyncio.sleep(RETRY_S)

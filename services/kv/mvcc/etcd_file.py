@@ -8,9 +8,9 @@ kv writes the member buckets empty, and does not import them. `auth/snapshot_buc
 """
 
 import hashlib
+import os
 from collections.abc import Generator, Iterator, Mapping
 from functools import partial
-from itertools import takewhile
 from typing import BinaryIO, NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -32,7 +32,9 @@ from storage.bolt import BadBoltFile, BoltFile, Records, write_file
 COMPACTED = b"finishedCompactRev"
 COMPACTING = b"scheduledCompactRev"
 EMPTY = (b"alarm", b"auth", b"authRoles", b"authUsers", b"cluster", b"members", b"members_removed")
+"""The buckets that are written without records, unless the caller supplies the auth buckets."""
 SUM_BYTES = 32
+"""The size of the SHA-256 checksum at the end of the file."""
 SECTOR_BYTES = 512
 """The sector size. etcd's tools detect a trailing checksum from the file size modulo this value."""
 READ_BYTES = 1 << 20
@@ -49,10 +51,11 @@ def write_etcd_file(
     """
     compact_revision = store.compact_revision
     end = revision_start_key(store.revision + 1)
-    leases = [
-        (lease.id.to_bytes(8, "big", signed=True), _encode_lease(lease.id, lease.ttl_s, lease.remaining_ttl_s))
-        for lease in sorted(store.leases, key=lambda lease: lease.id.to_bytes(8, "big", signed=True))
-    ]
+    leases = []
+    for lease in store.leases:
+        lease_key = lease.id.to_bytes(8, "big", signed=True)
+        leases.append((lease_key, _encode_lease(lease.id, lease.ttl_s, lease.remaining_ttl_s)))
+    leases.sort()
     meta = [(b"consistent_index", index.to_bytes(8, "big"))]
     if compact_revision >= 0:
         meta.append((COMPACTED, record_key(compact_revision, 0)))
@@ -60,6 +63,7 @@ def write_etcd_file(
     snapshot = store.engine.snapshot()
     digest = hashlib.sha256()
     try:
+        # Each bucket is a function that returns its records.
         buckets: dict[bytes, Records] = dict.fromkeys(EMPTY, tuple)
         buckets[b"key"] = partial(records_after_compaction, store, snapshot, end, compact_revision)
         buckets |= {b"lease": lambda: leases, b"meta": lambda: meta}
@@ -73,23 +77,23 @@ def write_etcd_file(
     yield digest.digest()
 
 
-def _encode_lease(number: int, ttl_s: int, remaining_ttl_s: int) -> bytes:
+def _encode_lease(lease_id: int, ttl_s: int, remaining_ttl_s: int) -> bytes:
     """Encodes a leasepb.Lease, which has the same fields as kv's lease message."""
-    return LeaseTable.Lease(id=number, ttl_s=ttl_s, remaining_ttl_s=remaining_ttl_s).SerializeToString()
+    return LeaseTable.Lease(id=lease_id, ttl_s=ttl_s, remaining_ttl_s=remaining_ttl_s).SerializeToString()
 
 
 def check_etcd_file(file: BinaryIO) -> None:
     """Verifies the SHA-256 checksum at the end of an etcd snapshot file. Raises BadBoltFile."""
-    size = file.seek(0, 2)
+    size = file.seek(0, os.SEEK_END)
     if size % SECTOR_BYTES != SUM_BYTES:
         raise BadBoltFile("the file has no checksum at its end; create it with `etcdctl snapshot save`")
     file.seek(0)
     digest = hashlib.sha256()
-    left = size - SUM_BYTES
-    while left:
-        chunk = file.read(min(left, READ_BYTES))
+    remaining_bytes = size - SUM_BYTES
+    while remaining_bytes:
+        chunk = file.read(min(remaining_bytes, READ_BYTES))
         digest.update(chunk)
-        left -= len(chunk)
+        remaining_bytes -= len(chunk)
     if file.read() != digest.digest():
         raise BadBoltFile("the file's checksum does not match its content")
 
@@ -108,7 +112,8 @@ def summarize_etcd_file(file: BinaryIO) -> EtcdSnapshotSummary:
     """Returns the metadata of a snapshot file. Raises BadBoltFile."""
     database = BoltFile(file)
     meta = dict(database.records(b"meta"))
-    finished, scheduled = (_parse_revision(meta[name]) if name in meta else -1 for name in (COMPACTED, COMPACTING))
+    finished = _parse_revision(meta[COMPACTED]) if COMPACTED in meta else -1
+    scheduled = _parse_revision(meta[COMPACTING]) if COMPACTING in meta else -1
     # A compaction deletes records before it is marked as finished, so the history below the scheduled revision has
     # gaps. etcd itself resumes the compaction when it starts.
     compact_revision = max(finished, scheduled)
@@ -160,7 +165,9 @@ def _read_leases(database: BoltFile) -> list[LeaseTable.Lease]:
         leases = [LeaseTable.Lease.FromString(value) for _, value in database.records(b"lease")]
     except DecodeError as error:
         raise BadBoltFile("a lease cannot be decoded") from error
-    if len({lease.id for lease in leases} - {0}) < len(leases) or any(lease.ttl_s > TTL_MAX_S for lease in leases):
+    valid_ids = {lease.id for lease in leases if lease.id != 0}
+    has_zero_or_duplicate_id = len(valid_ids) < len(leases)
+    if has_zero_or_duplicate_id or any(lease.ttl_s > TTL_MAX_S for lease in leases):
         raise BadBoltFile("a lease has an invalid id or TTL")
     return leases
 
@@ -182,10 +189,15 @@ def _read_records(database: BoltFile) -> Iterator[tuple[bytes, bytes, bytes]]:
 def _surviving_records(database: BoltFile, summary: EtcdSnapshotSummary) -> Iterator[tuple[bytes, bytes]]:
     """Yields the records that remain when the compaction in progress, if any, has finished."""
     end = revision_start_key(summary.compact_revision + 1) if summary.is_compacting else b""
-    newest = {key: name for name, key, _ in takewhile(lambda each: each[0] < end, _read_records(database))}
+    newest_compacted: dict[bytes, bytes] = {}
+    for name, key, _ in _read_records(database):
+        if name >= end:
+            break
+        newest_compacted[key] = name
     for name, key, record in _read_records(database):
-        is_obsolete = name < end and (
-            newest[key] != name or (is_tombstone(name) and main_revision(name) < summary.compact_revision)
-        )
-        if not is_obsolete:
-            yield name, record
+        if name < end:
+            is_superseded = newest_compacted[key] != name
+            is_old_tombstone = is_tombstone(name) and main_revision(name) < summary.compact_revision
+            if is_superseded or is_old_tombstone:
+                continue
+        yield name, record

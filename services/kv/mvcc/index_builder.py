@@ -20,6 +20,7 @@ from services.kv.mvcc.wire import RANGE_RESPONSE_KVS, encode_repeated
 from structures.btree import BTreeBuilder
 
 RUN_ROWS = 2000
+"""The number of buffered rows at which they are sorted into a run."""
 PART_KEYS = 8000
 """Approximate number of keys merged between yields to the event loop."""
 SAMPLED_KEYS = 50
@@ -51,7 +52,8 @@ class IndexRows(NamedTuple):
         """Extracts rows from one or more serialized KeyValues. Raises DecodeError."""
         # Parse them as a RangeResponse, which takes one call for all of them.
         pairs = RangeResponse.FromString(encode_repeated(RANGE_RESPONSE_KVS, records)).kvs
-        return IndexRows(names, *map(list, zip(*map(_attributes, pairs), strict=True)))
+        columns = zip(*map(_attributes, pairs), strict=True)
+        return IndexRows(names, *map(list, columns))
 
     def extend(self, rows: "IndexRows") -> None:
         self.names.extend(rows.names)
@@ -108,13 +110,14 @@ class KeyIndexBuilder:
         """The finished runs: sorted keys and their histories. A key may appear in several runs."""
         self._leased: dict[bytes, None] = {}
         self._any_deleted = False
-        self._last = b""
+        self._last_name = b""
+        """The greatest engine key added so far; empty before the first row."""
 
     def add(self, rows: IndexRows) -> None:
         """Adds the next batch of records to the key index. Raises ValueError if any is out of order or has no key."""
-        if min(rows.names) <= self._last or not all(rows.keys):
+        if min(rows.names) <= self._last_name or not all(rows.keys):
             raise ValueError("records out of order, or without a key")
-        self._last = max(rows.names)
+        self._last_name = max(rows.names)
         # The version of a deletion is 0.
         self._any_deleted = self._any_deleted or 0 in rows.versions
         if any(rows.leases):
@@ -145,30 +148,34 @@ class KeyIndexBuilder:
             return
         samples = sorted(chain.from_iterable(keys[::SAMPLED_KEYS] for keys, _ in self._runs))
         starts = [0] * len(self._runs)
-        for bound in [*samples[PART_KEYS // SAMPLED_KEYS :: PART_KEYS // SAMPLED_KEYS], None]:
-            part: tuple[list[bytes], list[KeyHistory]] = ([], [])
+        samples_per_part = PART_KEYS // SAMPLED_KEYS
+        bounds = samples[samples_per_part::samples_per_part]
+        for bound in [*bounds, None]:  # The last part has no upper bound.
+            part_keys: list[bytes] = []
+            part_histories: list[KeyHistory] = []
             for number, (keys, histories) in enumerate(self._runs):
                 start = starts[number]
-                starts[number] = end = len(keys) if bound is None else bisect_left(keys, bound, start)
-                part[0].extend(keys[start:end])
-                part[1].extend(histories[start:end])
-            joined = _join_histories(*part)
+                end = len(keys) if bound is None else bisect_left(keys, bound, start)
+                starts[number] = end
+                part_keys.extend(keys[start:end])
+                part_histories.extend(histories[start:end])
+            joined = _join_histories(part_keys, part_histories)
             in_order = sorted(joined)
             yield in_order, list(map(joined.__getitem__, in_order))
 
     async def finish(self, store: MvccStore) -> None:
         """Installs the built key index in `store`, whose leases must already be loaded. Raises ValueError."""
-        if self._last and main_revision(self._last) > store.revision:
+        if self._last_name and main_revision(self._last_name) > store.revision:
             raise ValueError("a record has a future revision")
         self._flush_sorted_run()
         live: BTreeBuilder[bytes, KeyHistory] = BTreeBuilder()
         dead: BTreeBuilder[bytes, KeyHistory] = BTreeBuilder()
         for keys, histories in self._merge_runs():
             if self._any_deleted:
-                gone = [history.version == 0 for history in histories]
-                dead.add(list(compress(keys, gone)), list(compress(histories, gone)))
-                exist = [not each for each in gone]
-                live.add(list(compress(keys, exist)), list(compress(histories, exist)))
+                dead_mask = [history.version == 0 for history in histories]
+                dead.add(list(compress(keys, dead_mask)), list(compress(histories, dead_mask)))
+                live_mask = [not is_dead for is_dead in dead_mask]
+                live.add(list(compress(keys, live_mask)), list(compress(histories, live_mask)))
             else:
                 live.add(keys, histories)
             await asyncio.sleep(0)

@@ -88,28 +88,29 @@ def select_records(
 ) -> responses.Steps[tuple[list[bytes], int, bool]]:
     """Returns the engine keys of the matching records, the range's key count, and whether more match."""
     low, high = key_range(request.key, request.range_end)
-    count = view.count(low, high)
+    count = view.count(low, high)  # None if the keys can be counted only by scanning them.
     if request.count_only and count is not None:
         return [], count, False
     limit = request.limit if request.limit > 0 else None
     is_filtered = _has_filters(request)
-    is_ordered = request.sort_target != RangeRequest.KEY
-    reverse = request.sort_order == RangeRequest.DESCEND and not is_ordered
-    looked_at = limit
-    if count is None or is_filtered or (is_ordered and request.sort_order != RangeRequest.NONE):
-        looked_at = None
-    elif limit is not None:
-        # With order NONE and a target other than KEY, the limit applies before sorting. etcd does this, and clients can
-        # observe it.
-        looked_at = limit + 1
-    names = yield from record_keys_in_range(view, low, high, effort, limit=looked_at, reverse=reverse)
-    if count is None:
+    needs_sort = request.sort_target != RangeRequest.KEY
+    reverse = request.sort_order == RangeRequest.DESCEND and not needs_sort
+    # With order NONE and a target other than KEY, the limit applies before sorting. etcd does this, and clients can
+    # observe it.
+    sorts_all_records = needs_sort and request.sort_order != RangeRequest.NONE
+    scan_limit = None
+    if limit is not None and not is_filtered and not sorts_all_records:
+        scan_limit = limit + 1  # The extra record shows whether more match.
+    if count is not None:
+        names = yield from record_keys_in_range(view, low, high, effort, limit=scan_limit, reverse=reverse)
+    else:
+        names = yield from record_keys_in_range(view, low, high, effort, reverse=reverse)
         count = len(names)
         if request.count_only:
             return [], count, False
-        if is_ordered and request.sort_order == RangeRequest.NONE and limit is not None and not is_filtered:
-            del names[limit + 1 :]
-    if is_filtered or is_ordered:
+        if needs_sort and scan_limit is not None:
+            del names[scan_limit:]
+    if is_filtered or needs_sort:
         names = yield from _filter_and_sort(view.store, names, request, effort, limit=limit)
     if limit is None or len(names) <= limit:
         return names, count, False
@@ -130,12 +131,12 @@ def record_keys_in_range(
     bound = view.bound
     names: list[bytes] = []
     while limit is None or len(names) < limit:
-        wanted = responses.ITEMS_AT_ONCE if limit is None else min(responses.ITEMS_AT_ONCE, limit - len(names))
-        found = [history.record_before(bound) for _, history in islice(histories, wanted)]
-        if not found:
+        batch_size = responses.ITEMS_AT_ONCE if limit is None else min(responses.ITEMS_AT_ONCE, limit - len(names))
+        candidates = [history.record_before(bound) for _, history in islice(histories, batch_size)]
+        if not candidates:
             break
-        names += [name for name in found if name is not None]
-        if effort.should_yield(len(found)):
+        names += [name for name in candidates if name is not None]
+        if effort.should_yield(len(candidates)):
             yield
     return names
 
@@ -145,25 +146,22 @@ def _filter_and_sort(
 ) -> responses.Steps[list[bytes]]:
     """Filters and sorts the records with the engine keys `names`. Returns up to `limit` + 1 of those keys."""
     sort_key = _SORT_KEYS[request.sort_target]
-    found: list[tuple[object, bytes]] = []
-    held = 0
+    matches: list[tuple[object, bytes]] = []
+    sort_key_bytes = 0
     for name in names:
         record = store.get_record(name)
         pair = KeyValue.FromString(record)
         if _matches_filters(pair, request):
-            found.append((sort_key(pair), name))
+            matches.append((sort_key(pair), name))
             if request.sort_target == RangeRequest.VALUE:
-                held += len(record)
-                if held > effort.bytes_left:
+                sort_key_bytes += len(record)
+                if sort_key_bytes > effort.bytes_left:
                     raise RequestRejected(ANSWER_TOO_LARGE)
         if effort.should_yield(2 + len(record) // responses.UNIT_BYTES):
             yield
     reverse = request.sort_order == RangeRequest.DESCEND
-    return (
-        yield from responses.sort_incrementally(
-            found, effort, reverse=reverse, limit=responses.UNLIMITED if limit is None else limit + 1
-        )
-    )
+    sort_limit = responses.UNLIMITED if limit is None else limit + 1
+    return (yield from responses.sort_incrementally(matches, effort, reverse=reverse, limit=sort_limit))
 
 
 def _matches_filters(pair: KeyValue, request: RangeRequest) -> bool:

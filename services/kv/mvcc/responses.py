@@ -6,7 +6,7 @@ Records are stored as serialized KeyValue messages and concatenated unchanged; t
 requires it.
 """
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from heapq import merge
 from io import BytesIO
 from itertools import islice
@@ -31,6 +31,8 @@ process has not touched before.
 UNIT_BYTES = 1024
 ITEMS_AT_ONCE = 500
 CHUNK_PARTS = 1024
+_PARTS_PER_RECORD = 3
+"""The byte strings that encode one record: the field's tag, the length and the record."""
 CHUNK_BYTES = 256 * 1024
 """Approximate size of the chunks in which records are read from the store, also limited by CHUNK_PARTS."""
 CACHED_RECORD_BYTES_MAX = 64 * 1024
@@ -65,7 +67,7 @@ class WorkBudget:
 class LazyRecordsField:
     """A repeated protobuf field of stored kv records. `len` is its size in bytes, once that is computed."""
 
-    __slots__ = ("_kept", "_keys_only", "_names", "_size", "_tag", "_view")
+    __slots__ = ("_cached_chunks", "_keys_only", "_names", "_size", "_tag", "_view")
 
     def __init__(self, view: ReadView, tag: bytes, names: list[bytes], *, keys_only: bool) -> None:
         """Initializes the protobuf field `tag` with the records whose storage engine keys are `names`."""
@@ -73,7 +75,8 @@ class LazyRecordsField:
         self._tag = tag
         self._names = names
         self._keys_only = keys_only
-        self._kept: list[list[bytes]] | None = None
+        self._cached_chunks: list[list[bytes]] | None = None
+        """The chunks that `measure` has read, or None if `write` must read them from the store."""
         self._size = 0
 
     def __len__(self) -> int:
@@ -83,24 +86,30 @@ class LazyRecordsField:
         """Computes the encoded size of the response field, in steps. Raises RequestRejected."""
         # The memory engine returns references to its own records, so keeping them is free.
         is_shared = isinstance(self._view.store.engine, MemoryEngine) and not self._keys_only
-        kept: list[list[bytes]] | None = []
+        cached_chunks: list[list[bytes]] | None = []
         for parts, size in self._chunks():
             self._size += size
             effort.charge_response_bytes(size)
-            if kept is not None:
-                kept.append(parts)
+            if cached_chunks is not None:
+                cached_chunks.append(parts)
                 if self._size > CACHED_RECORD_BYTES_MAX and not is_shared:
-                    kept = None
-            if effort.should_yield(len(parts) // 3 + (0 if is_shared else size // UNIT_BYTES)):
+                    cached_chunks = None
+            record_count = len(parts) // _PARTS_PER_RECORD
+            copy_units = 0 if is_shared else size // UNIT_BYTES
+            if effort.should_yield(record_count + copy_units):
                 yield
-        self._kept = kept
+        self._cached_chunks = cached_chunks
 
     def write(self, target: BytesIO, effort: WorkBudget) -> Steps[None]:
-        pieces = self._chunks() if self._kept is None else ((parts, 0) for parts in self._kept)
-        for parts, _ in pieces:
-            before = target.tell()
+        chunks: Iterable[list[bytes]] | None = self._cached_chunks
+        if chunks is None:
+            chunks = (parts for parts, _ in self._chunks())
+        for parts in chunks:
+            start = target.tell()
             target.writelines(parts)
-            if effort.should_yield(len(parts) // 3 + (target.tell() - before) // UNIT_BYTES):
+            record_count = len(parts) // _PARTS_PER_RECORD
+            copy_units = (target.tell() - start) // UNIT_BYTES
+            if effort.should_yield(record_count + copy_units):
                 yield
 
     def _chunks(self) -> Iterator[tuple[list[bytes], int]]:
@@ -196,12 +205,15 @@ def sort_incrementally(
         if effort.should_yield(len(runs[-1])):
             yield
     ordered = merge(*runs, key=itemgetter(0), reverse=reverse)
-    found: list[ResultT] = []
-    while len(found) < limit and (part := [item for _, item in islice(ordered, ITEMS_AT_ONCE)]):
-        found += part
-        if effort.should_yield(2 * len(part)):
+    results: list[ResultT] = []
+    while len(results) < limit:
+        batch = [item for _, item in islice(ordered, ITEMS_AT_ONCE)]
+        if not batch:
+            break
+        results += batch
+        if effort.should_yield(2 * len(batch)):
             yield
-    return found
+    return results
 
 
 def _strip_value(record: bytes) -> bytes:

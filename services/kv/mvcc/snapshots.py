@@ -33,26 +33,23 @@ _LENGTH = Struct(">I")
 
 def write_snapshot(store: MvccStore, members: Mapping[int, MemberAttributes]) -> Iterator[bytes]:
     """Returns the chunks of a snapshot taken at this call. The caller must exhaust or close the iterator."""
-    frames = [
-        pb.SnapshotFrame(
-            header=pb.SnapshotHeader(
-                version=FORMAT_VERSION,
-                revision=store.revision,
-                compact_revision=store.compact_revision,
-                lessor_epoch=store.leases.epoch,
-            )
-        )
-    ]
+    header = pb.SnapshotHeader(
+        version=FORMAT_VERSION,
+        revision=store.revision,
+        compact_revision=store.compact_revision,
+        lessor_epoch=store.leases.epoch,
+    )
+    frames = [pb.SnapshotFrame(header=header)]
     leases = [
         LeaseTableMessage.Lease(id=lease.id, ttl_s=lease.ttl_s, remaining_ttl_s=lease.remaining_ttl_s)
         for lease in store.leases
     ]
-    frames.extend(
-        pb.SnapshotFrame(leases=LeaseTableMessage(leases=leases[start : start + LEASES_PER_FRAME]))
-        for start in range(0, len(leases), LEASES_PER_FRAME)
-    )
+    for start in range(0, len(leases), LEASES_PER_FRAME):
+        table = LeaseTableMessage(leases=leases[start : start + LEASES_PER_FRAME])
+        frames.append(pb.SnapshotFrame(leases=table))
     if members:
-        frames.append(pb.SnapshotFrame(members=pb.MemberTable(members=[members[number] for number in sorted(members)])))
+        sorted_members = [members[member_id] for member_id in sorted(members)]
+        frames.append(pb.SnapshotFrame(members=pb.MemberTable(members=sorted_members)))
     # Capture the state now, rather than when the first chunk is requested.
     store.pin_revision()
     return _SnapshotChunks(store, _snapshot_frames(store, frames, len(leases), len(members)))
@@ -74,6 +71,7 @@ class _SnapshotChunks(Iterator[bytes]):
 
     def __init__(self, store: MvccStore, frames: Iterator[pb.SnapshotFrame]) -> None:
         self._store: MvccStore | None = store
+        """The pinned store, or None once the iterator is closed."""
         self._snapshot_frames = frames
 
     def __next__(self) -> bytes:
@@ -96,14 +94,14 @@ class _SnapshotChunks(Iterator[bytes]):
 
 
 def _snapshot_frames(
-    store: MvccStore, first: list[pb.SnapshotFrame], leases: int, members: int
+    store: MvccStore, leading_frames: list[pb.SnapshotFrame], leases: int, members: int
 ) -> Iterator[pb.SnapshotFrame]:
     compact_revision = store.compact_revision
     snapshot = store.engine.snapshot()
     end = revision_start_key(store.revision + 1)
 
     def generate() -> Iterator[pb.SnapshotFrame]:
-        yield from first
+        yield from leading_frames
         revisions = 0
         size = 0
         frame = pb.Revisions()
@@ -142,8 +140,8 @@ class SnapshotReader:
         self._members: dict[int, MemberAttributes] = {}
         self._buffer = bytearray()
         self._revisions = 0
-        self._started = False
-        self._complete = False
+        self._has_header = False
+        self._has_trailer = False
 
     def feed(self, chunk: bytes) -> None:
         buffer = self._buffer
@@ -163,14 +161,15 @@ class SnapshotReader:
 
     def finish(self) -> tuple[MvccStore, dict[int, MemberAttributes]]:
         """Returns the store and the members, after the last chunk."""
-        if not self._complete or self._buffer:
+        if not self._has_trailer or self._buffer:
             raise ValueError("the snapshot is cut off")
         self._store.attach_leases(key for key, _ in self._store.live.items())
         return self._store, self._members
 
     def _apply_frame(self, frame: pb.SnapshotFrame) -> None:
         part = frame.WhichOneof("part")
-        if self._complete or (part == "header") == self._started:
+        is_in_order = part != "header" if self._has_header else part == "header"
+        if self._has_trailer or not is_in_order:
             raise ValueError(f"a snapshot's frame in the wrong place: {part}")
         if part == "header":
             self._apply_header(frame.header)
@@ -185,17 +184,17 @@ class SnapshotReader:
         elif part == "revisions":
             self._apply_revisions(frame.revisions)
         elif part == "trailer":
-            found = (self._revisions, len(self._store.leases), len(self._members))
-            if found != (frame.trailer.revisions, frame.trailer.leases, frame.trailer.members):
+            counts = (self._revisions, len(self._store.leases), len(self._members))
+            if counts != (frame.trailer.revisions, frame.trailer.leases, frame.trailer.members):
                 raise ValueError("the snapshot's contents do not match its trailer")
-            self._complete = True
+            self._has_trailer = True
 
     def _apply_header(self, header: pb.SnapshotHeader) -> None:
         if header.version != FORMAT_VERSION:
             raise ValueError(f"snapshot format {header.version} is not known here")
         if header.revision < 1 or not -1 <= header.compact_revision <= header.revision:
             raise ValueError("the snapshot's revisions are invalid")
-        self._started = True
+        self._has_header = True
         self._store.init_revisions(header.revision, header.compact_revision)
         self._store.leases.epoch = header.lessor_epoch
 

@@ -176,35 +176,38 @@ class MvccStore:
         key.
         """
         revision = self._reclaimable_revision
-        if self.reclaimed_to >= revision_start_key(revision):
+        target = revision_start_key(revision)
+        if self.reclaimed_to >= target:
             return False
         end = revision_start_key(revision + 1)
         visited = list(islice(self.engine.scan(self.reclaimed_to, end), limit))
         removed = 0
         for key, record in visited:
-            if self.engine.get(key) is not None:
+            if self.engine.get(key) is not None:  # Pruning for an earlier record may have removed this one.
                 removed += self._prune_history(key_of_record(record), revision)
                 if removed > limit:
-                    self.reclaimed_to = min(key + b"\0", revision_start_key(revision))
+                    self.reclaimed_to = min(key + b"\0", target)
                     return True
         if len(visited) < limit:
             # A tombstone at the compacted revision itself stays until the next compaction, which starts there.
-            self.reclaimed_to = revision_start_key(revision)
+            self.reclaimed_to = target
             return False
-        self.reclaimed_to = min(visited[-1][0] + b"\0", revision_start_key(revision))
-        return self.reclaimed_to < revision_start_key(revision)
+        last_key, _ = visited[-1]
+        self.reclaimed_to = min(last_key + b"\0", target)
+        return self.reclaimed_to < target
 
     def _prune_history(self, key: bytes, revision: int) -> int:
+        """Removes the records of a key that a compaction at `revision` makes obsolete, and returns their number."""
         history = self.key_history(key)
         assert history is not None, "a record whose key is not in the index"
         # The remainder of a very long history is reached through its later records.
-        kept_from = min(history.first_retained_position(revision), PRUNE_BATCH_RECORDS_MAX)
-        for record in history.records[:kept_from]:
+        obsolete_count = min(history.first_retained_position(revision), PRUNE_BATCH_RECORDS_MAX)
+        for record in history.records[:obsolete_count]:
             self.engine.delete(record)
-        del history.records[:kept_from]
+        del history.records[:obsolete_count]
         if not history.records:
             self.dead.delete(key)
-        return kept_from
+        return obsolete_count
 
     @property
     def used_bytes(self) -> int:
@@ -232,8 +235,8 @@ class MvccStore:
             return True
         history = self.key_history(key_of_record(record))
         assert history is not None, "a record whose key is not in the index"
-        kept_from = history.first_retained_position(compact_revision)
-        return kept_from < len(history.records) and key >= history.records[kept_from]
+        first_retained = history.first_retained_position(compact_revision)
+        return first_retained < len(history.records) and key >= history.records[first_retained]
 
     def init_revisions(self, revision: int, compact_revision: int) -> None:
         """Sets the revisions of an empty store that is about to be filled by `load_record`."""
@@ -338,12 +341,12 @@ class WriteTransaction:
         """Updates the index and the change list for a put, without storing its record."""
         main = self.main
         store = self.store
-        fresh = KeyHistory()
-        history = self.live.setdefault(key, fresh)
-        if history is fresh:
-            past = self.dead.delete(key) if len(self.dead) else None
-            if past is not None:
-                history = past
+        new_history = KeyHistory()
+        history = self.live.setdefault(key, new_history)
+        if history is new_history:
+            deleted_history = self.dead.delete(key) if len(self.dead) else None
+            if deleted_history is not None:
+                history = deleted_history
                 self.live.set(key, history)
             history.create_revision = main
         history.version += 1
@@ -395,18 +398,20 @@ class WriteTransaction:
 
         Equivalent to `delete` for each key, but several times faster because the index is updated in bulk.
         """
-        doomed = list(islice(self.live.items(low, high), DELETED_AT_ONCE))
-        if not doomed:
+        entries = list(islice(self.live.items(low, high), DELETED_AT_ONCE))
+        if not entries:
             return 0
-        keys = [key for key, _ in doomed]
+        keys = [key for key, _ in entries]
         self.live.delete_range(keys[0], keys[-1] + b"\0")
         first = len(self.changes)
         names = tombstone_keys(self.main, range(first, first + len(keys)))
         records = [encode_field(KEY_VALUE_KEY, key) for key in keys]
         self.store.engine.append(names, records)
-        histories = [KeyHistory([*history.records, name]) for (_, history), name in zip(doomed, names, strict=True)]
+        histories = []
+        for (_, history), name in zip(entries, names, strict=True):
+            histories.append(KeyHistory([*history.records, name]))
         self.dead.set_all(keys, histories)
-        for key, history in doomed:
+        for key, history in entries:
             if history.lease:
                 self.store.leases.detach_key(history.lease, key)
         self.changes += map(KvChange, repeat(self.main), keys, names, records)
@@ -430,7 +435,10 @@ def merge_sorted_histories(
     head = next(one, None)
     other_head = next(other, None)
     while head is not None and other_head is not None:
-        if (head[0] < other_head[0]) != reverse:
+        key, _ = head
+        other_key, _ = other_head
+        comes_first = key >= other_key if reverse else key < other_key
+        if comes_first:
             yield head
             head = next(one, None)
         else:

@@ -111,12 +111,13 @@ def delete_range(
     low, high = key_range(request.key, request.range_end)
     previous = ReadView(transaction) if request.prev_kv and needs_response else None
     deleted = 0
-    if not request.range_end:
-        deleted = int(transaction.delete(request.key))
-    while request.range_end and (count := transaction.delete_range_batch(low, high)):
-        deleted += count
-        if effort.should_yield(count * RANGE_DELETION_UNITS):
-            yield
+    if request.range_end:
+        while count := transaction.delete_range_batch(low, high):
+            deleted += count
+            if effort.should_yield(count * RANGE_DELETION_UNITS):
+                yield
+    elif transaction.delete(request.key):
+        deleted = 1
     parts: list[Part] = [wire.DELETE_RANGE_RESPONSE_DELETED + wire.varint(deleted)] if deleted else []
     if previous is None or not deleted:
         return KvResponse(transaction.revision, parts)
@@ -124,12 +125,12 @@ def delete_range(
 
 
 def _encode_previous_pairs(
-    view: ReadView, request: pb.DeleteRangeRequest, first: list[Part], effort: WorkBudget
+    view: ReadView, request: pb.DeleteRangeRequest, leading_parts: list[Part], effort: WorkBudget
 ) -> Steps[list[Part]]:
     names = yield from record_keys_in_range(view, *key_range(request.key, request.range_end), effort)
     pairs = LazyRecordsField(view, wire.DELETE_RANGE_RESPONSE_PREV_KVS, names, keys_only=False)
     yield from pairs.measure(effort)
-    return [*first, pairs]
+    return [*leading_parts, pairs]
 
 
 def execute_txn(
@@ -163,8 +164,10 @@ def _execute_branch(
             responses.append((wire.RESPONSE_OP[kind], response))
     if not needs_response:
         return KvResponse(0, [])
-    small = _encode_small_response(branch.succeeds, responses)
-    return KvResponse(0, partial(_txn_response_parts, branch.succeeds, responses) if small is None else [small])
+    encoded = _encode_small_response(branch.succeeds, responses)
+    if encoded is not None:
+        return KvResponse(0, [encoded])
+    return KvResponse(0, partial(_txn_response_parts, branch.succeeds, responses))
 
 
 def _encode_small_response(succeeds: bool, responses: list[tuple[bytes, KvResponse]]) -> bytes | None:
@@ -180,7 +183,8 @@ def _encode_small_response(succeeds: bool, responses: list[tuple[bytes, KvRespon
 
 def _encode_operation_header(revision: int) -> bytes:
     # A nested transaction has a header without a revision, as in etcd.
-    return wire.encode_field(wire.HEADER, wire.HEADER_REVISION + wire.varint(revision) if revision else b"")
+    header = wire.HEADER_REVISION + wire.varint(revision) if revision else b""
+    return wire.encode_field(wire.HEADER, header)
 
 
 def _txn_response_parts(
@@ -210,8 +214,9 @@ class _PutSizes:
     """The sizes of a transaction's puts. Its ranges can return these pairs, which the store does not have yet."""
 
     def __init__(self, puts: list[pb.PutRequest]) -> None:
-        sizes = sorted([(each.key, len(each.value)) for each in puts])
+        sizes = sorted([(request.key, len(request.value)) for request in puts])
         self._keys = [key for key, _ in sizes]
+        # Prefix sums: element i is the total of the first i puts in key order.
         self._key_bytes = [0, *accumulate(len(key) + PAIR_OVERHEAD_BYTES for key in self._keys)]
         self._value_bytes = [0, *accumulate(size for _, size in sizes)]
 
@@ -228,7 +233,8 @@ class _PutSizes:
 
 def check_response_size(view: ReadView, request: pb.TxnRequest, effort: WorkBudget) -> Steps[None]:
     """Measures the response that a write transaction would have now. Raises RequestRejected if it is too large."""
-    operations = _flatten((yield from choose_branches(view, request, effort)))
+    chosen = yield from choose_branches(view, request, effort)
+    operations = _flatten(chosen)
     puts = _PutSizes([operation for kind, operation in operations if kind == "request_put"])
     for kind, operation in operations:
         if kind == "request_range":
@@ -259,6 +265,7 @@ def is_serializable(request: pb.TxnRequest) -> bool:
 def choose_branches(reader: RecordReader, request: pb.TxnRequest, effort: WorkBudget) -> Steps[Branch]:
     """Returns the branch that a validated request takes, with the branches of its nested transactions."""
     succeeds = True
+    # Iterating a repeated field ends with an IndexError, which costs more than a slice.
     for compare in request.compare[:]:
         if compare.range_end:
             succeeds = yield from _compare_range(reader, compare, effort)
@@ -267,7 +274,8 @@ def choose_branches(reader: RecordReader, request: pb.TxnRequest, effort: WorkBu
         if not succeeds:
             break
     operations: list[_Operation] = []
-    for op in (request.success if succeeds else request.failure)[:]:
+    chosen_ops = request.success if succeeds else request.failure
+    for op in chosen_ops[:]:
         kind = op.WhichOneof("request") or ""
         if kind == "request_txn":
             nested = op.request_txn
@@ -282,15 +290,15 @@ def choose_branches(reader: RecordReader, request: pb.TxnRequest, effort: WorkBu
 
 def _compare_range(reader: RecordReader, compare: pb.Compare, effort: WorkBudget) -> Steps[bool]:
     """Returns whether `compare` holds for every key in its range. An empty range acts as a missing key."""
-    found = False
+    has_keys = False
     for _, history in reader.live.items(*key_range(compare.key, compare.range_end)):
-        found = True
+        has_keys = True
         if not _compare_key(reader, compare, history):
             return False
         size = len(reader.store.get_record(history.records[-1])) if compare.target == _VALUE else 0
         if effort.should_yield(2 + size // UNIT_BYTES):
             yield
-    return found or _compare_key(reader, compare, None)
+    return has_keys or _compare_key(reader, compare, None)
 
 
 def _compare_key(reader: RecordReader, compare: pb.Compare, history: KeyHistory | None) -> bool:
@@ -302,6 +310,7 @@ def _compare_key(reader: RecordReader, compare: pb.Compare, history: KeyHistory 
     if compare.target == _VALUE:
         return _compare_value(compare, reader.store.get_record(name))
     if name != history.records[-1]:
+        # The index describes a later write than the reader may see, so take the attributes from the record.
         pair = KeyValue.FromString(reader.store.get_record(name))
         history = KeyHistory([name], pair.create_revision, pair.version, pair.lease)
     return _compare_attribute(compare, history)
@@ -343,7 +352,11 @@ def _flatten(branch: Branch) -> list[_Operation]:
     """Returns the operations of a branch, with those of its nested transactions in their place."""
     flat: list[_Operation] = []
     for item in branch.operations:
-        flat += _flatten(item[1]) if item[0] == "request_txn" else (item,)
+        kind, operation = item
+        if kind == "request_txn":
+            flat += _flatten(operation)
+        else:
+            flat.append(item)
     return flat
 
 
@@ -358,7 +371,10 @@ def _check_branch(store: MvccStore, branch: Branch, effort: WorkBudget) -> Steps
             if effort.should_yield(1):
                 yield
     for kind, operation in operations:
-        if kind == "request_range" and (revision := operation.revision):
+        if kind != "request_range":
+            continue
+        revision = operation.revision
+        if revision:
             if revision > store.revision:
                 raise RequestRejected(FUTURE_REVISION)
             if revision < store.compact_revision:

@@ -39,13 +39,17 @@ class KvBackup(ServiceBackup):
     """Backs up both Raft groups of kv: the users' keys and the cluster's own records."""
 
     async def transform_snapshots_for_restore(self, seeds: list[BootstrapState], taken_ms: int) -> list[BootstrapState]:
-        return [await _add_cleanup_commands(await self._restored_state(seed)) for seed in seeds]
+        states = []
+        for seed in seeds:
+            restored = await self._restored_state(seed)
+            states.append(await _add_cleanup_commands(restored))
+        return states
 
     def recovery_commands(self, group: int) -> Sequence[bytes]:
         prefixes = prefixes_deleted_by_recovery() if group == SystemGroup.group_id else []
         deletes = (DeleteRangeRequest(key=prefix, range_end=prefix_end(prefix)) for prefix in prefixes)
         skip = commands.encode(commands.SKIP_REVISIONS, SkipRevisions(count=REVISIONS_AHEAD))
-        return [skip, *(commands.encode(commands.DELETE_RANGE, each) for each in deletes)]
+        return [skip, *(commands.encode(commands.DELETE_RANGE, delete) for delete in deletes)]
 
     def read_foreign_snapshot(self, path: Path, members: Sequence[RestoredMember]) -> list[BootstrapState]:
         with path.open("rb") as file:
@@ -57,7 +61,8 @@ class KvBackup(ServiceBackup):
                 records = read_auth_buckets(BoltFile(file))
             except BadBoltFile as error:
                 raise DamagedBackup(f"{path}: {error}") from error
-        meta = SnapshotMeta(1, 1, Configuration(frozenset(member.id for member in members)))
+        voters = frozenset(member.id for member in members)
+        meta = SnapshotMeta(index=1, term=1, configuration=Configuration(voters))
         self.has_foreign_users = bool(records)
         keys_state = BootstrapState(USERS_GROUP, meta, partial(_etcd_file_chunks, path))
         states = [self._with_bumped_revision(keys_state, summary.revision)]
@@ -68,7 +73,8 @@ class KvBackup(ServiceBackup):
     async def _restored_state(self, seed: BootstrapState) -> BootstrapState:
         assert seed.state is not None, "kv's states are in its groups"
         async with aclosing(seed.state()) as chunks:
-            return self._with_bumped_revision(seed, decode_chunk(await anext(chunks)).header.revision)
+            header = decode_chunk(await anext(chunks)).header
+            return self._with_bumped_revision(seed, header.revision)
 
     def _with_bumped_revision(self, seed: BootstrapState, revision: int) -> BootstrapState:
         """Returns `seed` compacted at a revision raised by REVISIONS_AHEAD. An exact restore keeps its revision."""
@@ -92,7 +98,8 @@ async def _add_cleanup_commands(seed: BootstrapState) -> BootstrapState:
             else:
                 stored[pair.key] = pair.value
     deletes = [DeleteRangeRequest(key=key) for key in obsolete_system_keys(stored)]
-    return seed._replace(commands=[*seed.commands, *(commands.encode(commands.DELETE_RANGE, each) for each in deletes)])
+    cleanup = [commands.encode(commands.DELETE_RANGE, delete) for delete in deletes]
+    return seed._replace(commands=[*seed.commands, *cleanup])
 
 
 def _user_store_state(meta: SnapshotMeta, records: Sequence[Record]) -> BootstrapState:

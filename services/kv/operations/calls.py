@@ -57,8 +57,8 @@ def _base64(data: bytes) -> str:
     return b64encode(data).decode()
 
 
-def _key_row(key: bytes, found: Any) -> _KeyRow:
-    return _KeyRow(key, found["version"], found["mod_revision"], "lease" in found)
+def _key_row(key: bytes, pair: Any) -> _KeyRow:
+    return _KeyRow(key, pair["version"], pair["mod_revision"], "lease" in pair)
 
 
 async def _list_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyRow]:
@@ -73,7 +73,8 @@ async def _list_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyRow
         )
         with suppress(HttpError):
             if asked.prefix and asked.contains in asked.prefix:
-                return ListPage([_key_row(asked.prefix, await _read(context, asked.prefix))], note=hint)
+                pair = await _read(context, asked.prefix)
+                return ListPage([_key_row(asked.prefix, pair)], note=hint)
         raise HttpError(403, f"{error.message}. {hint}") from error
 
 
@@ -82,52 +83,57 @@ async def _search_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyR
     end = _base64(prefix_end(asked.prefix))
     rows = list[_KeyRow]()
     scanned = 0
-    end_s = time.monotonic() + SEARCH_S
+    deadline_s = time.monotonic() + SEARCH_S
     while True:
         limit = SCANNED_KEYS if asked.contains else asked.limit
         request = {"key": _base64(start), "range_end": end, "limit": limit, "keys_only": True}
         response = await read_range(context.api, request)
-        for each in response.get("kvs", ()):
-            key = b64decode(each["key"])
+        for pair in response.get("kvs", ()):
+            key = b64decode(pair["key"])
             if len(rows) == asked.limit:
-                return ListPage(rows, each["key"], scanned)
+                return ListPage(rows, pair["key"], scanned)
             start = key + b"\0"
             scanned = scanned + 1
             if asked.contains in key:
-                rows.append(_key_row(key, each))
+                rows.append(_key_row(key, pair))
         if not response.get("more"):
             return ListPage(rows, "", scanned)
-        if len(rows) == asked.limit or time.monotonic() > end_s:
+        if len(rows) == asked.limit or time.monotonic() > deadline_s:
             return ListPage(rows, _base64(start), scanned)
 
 
 async def _read(context: CallContext, key: bytes) -> Any:
-    if not (found := (await read_range(context.api, {"key": _base64(key)})).get("kvs")):
+    response = await read_range(context.api, {"key": _base64(key)})
+    pairs = response.get("kvs")
+    if not pairs:
         raise HttpError(404, "the key does not exist")
-    return found[0]
+    return pairs[0]
 
 
 async def _get_key(context: CallContext, asked: _GetKey) -> _KeyDetails:
-    found = await _read(context, asked.key)
+    pair = await _read(context, asked.key)
     lease = ""
     ttl_s = None
-    if "lease" in found:
-        lease = f"{int(found['lease']):x}"
-        ttl_s = int((await context.api.query("/v3/lease/timetolive", {"ID": found["lease"]})).get("TTL", 0))
-    value = Value.of(b64decode(found.get("value", "")))
-    return _KeyDetails(value, found["version"], found["mod_revision"], found["create_revision"], lease, ttl_s)
+    if "lease" in pair:
+        lease = f"{int(pair['lease']):x}"
+        time_to_live = await context.api.query("/v3/lease/timetolive", {"ID": pair["lease"]})
+        ttl_s = int(time_to_live.get("TTL", 0))
+    value = Value.of(b64decode(pair.get("value", "")))
+    return _KeyDetails(value, pair["version"], pair["mod_revision"], pair["create_revision"], lease, ttl_s)
 
 
 async def _change_if_unmodified(context: CallContext, asked: _ChangeKey, operation: object) -> None:
     compare = {"key": _base64(asked.key), "target": "MOD", "result": "EQUAL", "mod_revision": asked.revision}
-    if not (await context.api.request("/v3/kv/txn", {"compare": [compare], "success": [operation]})).get("succeeded"):
+    response = await context.api.request("/v3/kv/txn", {"compare": [compare], "success": [operation]})
+    if not response.get("succeeded"):
         is_new = not int(asked.revision)
         raise HttpError(409, "the key already exists" if is_new else "the key has changed; reload it and try again")
 
 
 async def _put_key(context: CallContext, asked: _ChangeKey) -> None:
     """Creates a key, or replaces its value and keeps its lease."""
-    put = {"key": _base64(asked.key), "value": _base64(asked.value), "ignore_lease": bool(int(asked.revision))}
+    key_exists = int(asked.revision) != 0
+    put = {"key": _base64(asked.key), "value": _base64(asked.value), "ignore_lease": key_exists}
     await _change_if_unmodified(context, asked, {"request_put": put})
 
 

@@ -9,6 +9,7 @@ from plugin.views import PAGE, Row, RowDetails, RowPage, View, ViewQuery
 from runtime.terminal import format_size
 
 SHOWN_BYTES = 4000
+_UTF8_CHARACTER_BYTES_MAX = 4
 
 
 async def read_range(api: ServiceApiClient, request: object) -> Any:
@@ -30,30 +31,43 @@ class KeysView(View):
         begin = _to_base64(prefix or b"\0")
         end = _to_base64(prefix_end(prefix))
         request = {"key": asked.start or begin, "range_end": end, "limit": PAGE, "keys_only": True}
-        answer = await read_range(api, request)
-        keys = {_to_display_text(b64decode(each["key"])): each for each in answer.get("kvs", ())}
-        last = b64decode(next(reversed(keys.values()))["key"]) if keys else b""
-        return RowPage(
-            [Row(name, (each["version"], each["mod_revision"])) for name, each in keys.items()],
-            _to_base64(last + b"\0") if answer.get("more") else "",
-            f"{int(answer.get('count', 0)):,}{' from here on' if asked.start else ''}",
-            await _value_details(api, keys[asked.opened]["key"]) if asked.opened in keys else None,
-        )
+        response = await read_range(api, request)
+        pairs_by_name = {}
+        for pair in response.get("kvs", ()):
+            name = _to_display_text(b64decode(pair["key"]))
+            pairs_by_name[name] = pair
+        last_key = b""
+        if pairs_by_name:
+            last_pair = list(pairs_by_name.values())[-1]
+            last_key = b64decode(last_pair["key"])
+        rows = [Row(name, (pair["version"], pair["mod_revision"])) for name, pair in pairs_by_name.items()]
+        next_start = _to_base64(last_key + b"\0") if response.get("more") else ""
+        total = f"{int(response.get('count', 0)):,}"
+        if asked.start:
+            total += " from here on"
+        details = None
+        if asked.opened in pairs_by_name:
+            details = await _value_details(api, pairs_by_name[asked.opened]["key"])
+        return RowPage(rows, next_start, total, details)
 
 
 async def _value_details(api: ServiceApiClient, key: str) -> RowDetails:
-    found = (await read_range(api, {"key": key})).get("kvs")
-    if not found:
+    response = await read_range(api, {"key": key})
+    pairs = response.get("kvs")
+    if not pairs:
         return RowDetails(note="The key was deleted.")
-    value = b64decode(found[0].get("value", ""))
-    shown = value[:SHOWN_BYTES]
-    if len(value) > SHOWN_BYTES:
-        while shown and value[len(shown)] & 0xC0 == 0x80 and len(shown) > SHOWN_BYTES - 4:
-            shown = shown[:-1]  # Do not split a UTF-8 character.
-        return RowDetails(
-            text=_to_display_text(shown), note=f"The first {format_size(len(shown))} of {format_size(len(value))}"
-        )
-    return RowDetails(text=_to_display_text(value) or " ", note=format_size(len(value)))
+    value = b64decode(pairs[0].get("value", ""))
+    if len(value) <= SHOWN_BYTES:
+        return RowDetails(text=_to_display_text(value) or " ", note=format_size(len(value)))
+    end = SHOWN_BYTES
+    while _is_utf8_continuation(value[end]) and end > SHOWN_BYTES - _UTF8_CHARACTER_BYTES_MAX:
+        end -= 1  # Do not split a UTF-8 character.
+    note = f"The first {format_size(end)} of {format_size(len(value))}"
+    return RowDetails(text=_to_display_text(value[:end]), note=note)
+
+
+def _is_utf8_continuation(byte: int) -> bool:
+    return byte & 0xC0 == 0x80
 
 
 def _to_base64(data: bytes) -> str:
@@ -64,7 +78,7 @@ def _to_display_text(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError:
-        return "".join(f"\\x{each:02x}" for each in data)
+        return "".join(f"\\x{byte:02x}" for byte in data)
 
 
 VIEWS = (KeysView(),)

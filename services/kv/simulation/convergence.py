@@ -42,7 +42,7 @@ class _ConvergenceChecker:
     def __init__(self, runtime: Runtime, workload: KvWorkload) -> None:
         self._runtime = runtime
         self._workload = workload
-        self._looks = 0
+        self._read_attempts = 0
         self._revision = 0
         """The revision of the last read of all registers."""
 
@@ -84,35 +84,37 @@ class _ConvergenceChecker:
     async def _leases_have_expired(self, access: MemberChannels) -> bool:
         for prefix in (leasing.PREFIX, locking.PREFIX):
             try:
-                found = await access.kv.Range(etcd.prefix_range_request(prefix), timeout=CALL_TIMEOUT_S)
+                response = await access.kv.Range(etcd.prefix_range_request(prefix), timeout=CALL_TIMEOUT_S)
             except grpc.aio.AioRpcError:
                 return False
-            if any(each.lease for each in found.kvs):
+            if any(pair.lease for pair in response.kvs):
                 return False
         return True
 
     async def _read_registers(self, access: MemberChannels) -> bool:
         """Reads all registers in one request, and records each as a separate read."""
         workload = self._workload
-        self._looks += 1
+        self._read_attempts += 1
         keys = [key for group in workload.groups.all for key in group.keys]
-        invoked = [workload.registers.invoke(f"asker-{self._looks}/{key}", "get", key) for key in keys]
+        invoked = [workload.registers.invoke(f"asker-{self._read_attempts}/{key}", "get", key) for key in keys]
         try:
-            found = await access.kv.Range(etcd.prefix_range_request(registers.PREFIX), timeout=CALL_TIMEOUT_S)
+            response = await access.kv.Range(etcd.prefix_range_request(registers.PREFIX), timeout=CALL_TIMEOUT_S)
         except grpc.aio.AioRpcError:
             return False
-        there = {each.key.decode(): each for each in found.kvs}
-        self._revision = found.header.revision
+        pairs_by_key = {pair.key.decode(): pair for pair in response.kvs}
+        self._revision = response.header.revision
         for key, invocation in zip(keys, invoked, strict=True):
-            told = etcd.to_get_result(there.get(key), self._revision, versions=workload.mix.tells_versions)
-            workload.registers.ok(invocation, told)
+            result = etcd.to_get_result(pairs_by_key.get(key), self._revision, versions=workload.mix.tells_versions)
+            workload.registers.ok(invocation, result)
         return True
 
     async def _read_all_lists(self, access: MemberChannels) -> bool:
         process = RecordedClient("asker", self._workload.transactions, self._workload.refusals)
-        asked: list[Json] = [["r", name, None] for name in self._workload.lists.all]
+        reads: list[Json] = [["r", name, None] for name in self._workload.lists.all]
         source = self._workload.cluster.world.random
-        return (await ListAppendClient(process, access, self._workload.lists, source).transact(asked)).outcome == "ok"
+        client = ListAppendClient(process, access, self._workload.lists, source)
+        result = await client.transact(reads)
+        return result.outcome == "ok"
 
     async def _watch_all_registers(self, access: MemberChannels) -> None:
         watcher = WatchClient("asker/watch", self._workload.registers, access, registers.PREFIX, 1)
@@ -122,12 +124,12 @@ class _ConvergenceChecker:
     async def _hashes_match(self) -> bool:
         channel = connect(self._runtime, self._workload.cluster.names[0])
         try:
-            seen = await KVStub(channel).Range(RangeRequest(key=b"final"), timeout=CALL_TIMEOUT_S)
+            response = await KVStub(channel).Range(RangeRequest(key=b"final"), timeout=CALL_TIMEOUT_S)
         except grpc.aio.AioRpcError:
             return False
         finally:
             await channel.close()
-        hashes = await self._collect_hashes(seen.header.revision)
+        hashes = await self._collect_hashes(response.header.revision)
         return len(hashes) == len(self._workload.cluster.names) and len(set(hashes.values())) == 1
 
     async def _collect_hashes(self, revision: int) -> dict[str, tuple[int, int]]:
@@ -139,14 +141,21 @@ class _ConvergenceChecker:
         names = self._workload.cluster.names
         if revision == 0:
             newest = [await self._member_hash(name, 0) for name in names]
-            revision = min((answer.hash_revision for answer in newest if answer is not None), default=0)
-        answers = {name: await self._member_hash(name, revision) for name in names} if revision else {}
-        hashes = {name: (each.compact_revision, each.hash) for name, each in answers.items() if each is not None}
-        by_compaction: dict[int, int] = {}
+            revision = min((response.hash_revision for response in newest if response is not None), default=0)
+        if revision == 0:
+            return {}
+        hashes: dict[str, tuple[int, int]] = {}
+        for name in names:
+            response = await self._member_hash(name, revision)
+            if response is not None:
+                hashes[name] = (response.compact_revision, response.hash)
+        first_checksums: dict[int, int] = {}
         for compacted, checksum in hashes.values():
-            if by_compaction.setdefault(compacted, checksum) != checksum:
-                told = ", ".join(f"{name} {each[1]:08x}" for name, each in hashes.items() if each[0] == compacted)
-                raise InvariantViolation("convergence", f"members have different hashes at revision {revision}: {told}")
+            expected = first_checksums.setdefault(compacted, checksum)
+            if checksum != expected:
+                listed = _format_hashes(hashes, compacted)
+                message = f"members have different hashes at revision {revision}: {listed}"
+                raise InvariantViolation("convergence", message)
         return hashes
 
     async def _member_hash(self, member: str, revision: int) -> HashKVResponse | None:
@@ -157,3 +166,10 @@ class _ConvergenceChecker:
             return None
         finally:
             await channel.close()
+
+
+def _format_hashes(hashes: dict[str, tuple[int, int]], compact_revision: int) -> str:
+    """Lists the hashes of the members that are compacted at `compact_revision`."""
+    return ", ".join(
+        f"{name} {checksum:08x}" for name, (compacted, checksum) in hashes.items() if compacted == compact_revision
+    )

@@ -71,12 +71,13 @@ def to_txn_request(value: Any) -> pb.TxnRequest:
 def to_txn_result(answer: pb.TxnResponse, *, versions: bool) -> Json:
     """Converts an etcd TxnResponse to the JSON form in which the simulation records results."""
     results: list[Json] = []
-    for each in answer.responses:
-        if each.HasField("response_range"):
-            found = each.response_range.kvs
-            results.append(to_get_result(found[0] if found else None, None, versions=versions))
-        elif each.HasField("response_delete_range"):
-            results.append({"deleted": each.response_delete_range.deleted})
+    for response in answer.responses:
+        if response.HasField("response_range"):
+            pairs = response.response_range.kvs
+            pair = pairs[0] if pairs else None
+            results.append(to_get_result(pair, revision=None, versions=versions))
+        elif response.HasField("response_delete_range"):
+            results.append({"deleted": response.response_delete_range.deleted})
         else:
             results.append(None)
     return {"succeeded": answer.succeeded, "revision": answer.header.revision, "results": results}

@@ -24,6 +24,10 @@ WAIT_S = 6.0
 """The time in seconds after which a client stops waiting for a lock."""
 HELD_MAX = 5
 """The maximum number of operations that a client performs while it holds a lock."""
+RENEW_PROBABILITY = 0.3
+"""The probability that a holder renews its lease before a write."""
+RELEASE_PROBABILITY = 0.7
+"""The probability that a holder deletes its key before it revokes its lease."""
 
 
 class LockClient(SequentialClient[Iterator[int]]):
@@ -32,9 +36,9 @@ class LockClient(SequentialClient[Iterator[int]]):
     async def _run_operation(self, pause_s: float, stopping: asyncio.Event) -> None:
         lock = str(self._source.randrange(LOCKS))
         lease = next(self._shared)
-        given = await self._process.record_call("acquire", lock, None, self._acquire(lock, lease))
-        if isinstance(given.value, int):
-            await self._hold_lock(lock, lease, given.value, pause_s, stopping)
+        acquisition = await self._process.record_call("acquire", lock, None, self._acquire(lock, lease))
+        if isinstance(acquisition.value, int):
+            await self._hold_lock(lock, lease, acquisition.value, pause_s, stopping)
         await self._revoke_lease(lease)
 
     async def _acquire(self, lock: str, lease: int) -> Json:
@@ -43,16 +47,16 @@ class LockClient(SequentialClient[Iterator[int]]):
         try:
             await access.lease.LeaseGrant(pb.LeaseGrantRequest(ID=lease, TTL=TTL_S), timeout=access.timeout_s)
             request = LockRequest(name=f"{PREFIX}{lock}".encode(), lease=lease)
-            held = await access.lock.Lock(request, timeout=WAIT_S)
-            own = await access.kv.Range(pb.RangeRequest(key=held.key), timeout=access.timeout_s)
+            lock_response = await access.lock.Lock(request, timeout=WAIT_S)
+            holder = await access.kv.Range(pb.RangeRequest(key=lock_response.key), timeout=access.timeout_s)
         except grpc.aio.AioRpcError as error:
             # A definite failure even if the key was created, because the client will never act as the holder.
             raise DefiniteFailure(error.code().name) from error
         finally:
             renewing.cancel()
-        if not own.kvs:
+        if not holder.kvs:
             raise DefiniteFailure("the lease has ended")
-        return own.kvs[0].create_revision
+        return holder.kvs[0].create_revision
 
     async def _keep_lease_alive(self, lease: int) -> None:
         while True:
@@ -65,29 +69,26 @@ class LockClient(SequentialClient[Iterator[int]]):
             if stopping.is_set():
                 break
             await asyncio.sleep(self._source.uniform(0, 2 * pause_s))
-            if self._source.random() < 0.3:
+            if self._source.random() < RENEW_PROBABILITY:
                 try:
                     await keep_alive(self._access, lease)
                 except (grpc.aio.AioRpcError, NoResponse):
                     continue
-            written = await self._process.record_call(
-                "fenced-write",
-                lock,
-                token,
-                self._txn_if_held(lock, lease, token, etcd.put_op(f"{PREFIX}{lock}.protected", str(token))),
-            )
+            put = etcd.put_op(f"{PREFIX}{lock}.protected", str(token))
+            write = self._txn_if_held(lock, lease, token, put)
+            written = await self._process.record_call("fenced-write", lock, token, write)
             if written.outcome == "fail":
                 return
-        if self._source.random() < 0.7:
-            gone = self._txn_if_held(lock, lease, token, etcd.delete_op(self._holder_key(lock, lease)))
-            await self._process.record_call("release", lock, token, gone)
+        if self._source.random() < RELEASE_PROBABILITY:
+            release = self._txn_if_held(lock, lease, token, etcd.delete_op(self._holder_key(lock, lease)))
+            await self._process.record_call("release", lock, token, release)
 
     async def _txn_if_held(self, lock: str, lease: int, token: int, step: pb.RequestOp) -> Json:
         compare = etcd.build_equality_compare(self._holder_key(lock, lease), "create_revision", token)
-        done = await self._access.kv.Txn(
+        response = await self._access.kv.Txn(
             pb.TxnRequest(compare=[compare], success=[step]), timeout=self._access.timeout_s
         )
-        if not done.succeeded:
+        if not response.succeeded:
             raise DefiniteFailure("the key is gone")
         return None
 

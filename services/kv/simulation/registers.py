@@ -32,6 +32,7 @@ class KeyGroup:
     keys: tuple[str, ...]
     operations: int = 0
     lost: int = 0
+    """The number of calls with an indeterminate outcome, other than gets."""
 
 
 class KeyGroups:
@@ -77,27 +78,30 @@ class RegisterClient:
         self._mix = mix
         self._source = source
         self._stopping = stopping
-        self._written = 0
-        self._last: dict[str, str | None] = {}
+        self._write_count = 0
+        self._last_values: dict[str, str | None] = {}
+        """The value that this client last read or wrote for each key; None if the key was absent."""
 
     async def run(self) -> None:
         names = list(self._mix.weights)
         weights = list(self._mix.weights.values())
         while not self._stopping.is_set():
             group = self._groups.pick(self._source)
-            await self._run_operation(self._source.choices(names, weights)[0], group)
+            (name,) = self._source.choices(names, weights)
+            await self._run_operation(name, group)
             await asyncio.sleep(self._source.uniform(0, 2 * self._mix.pause_s))
 
     async def read_key_group(self, group: KeyGroup) -> bool:
         """Reads all keys of a key group in one request. Returns whether it succeeded."""
-        wanted: Json = {"then": [["get", key] for key in group.keys]}
-        return (await self._record_call(group, "txn", None, wanted, whole=True)).outcome == "ok"
+        txn: Json = {"then": [["get", key] for key in group.keys]}
+        result = await self._record_call(group, "txn", None, txn, whole=True)
+        return result.outcome == "ok"
 
     async def put(self, group: KeyGroup) -> bool:
         """Writes a new value to a random key of the key group. Returns whether the write succeeded."""
-        return (
-            await self._record_call(group, "put", self._source.choice(group.keys), self._next_value())
-        ).outcome == "ok"
+        key = self._source.choice(group.keys)
+        result = await self._record_call(group, "put", key, self._next_value())
+        return result.outcome == "ok"
 
     async def _run_operation(self, name: str, group: KeyGroup) -> None:
         key = self._source.choice(group.keys)
@@ -108,7 +112,7 @@ class RegisterClient:
         elif name == "delete":
             await self._record_call(group, "delete", key, None)
         elif name == "cas":
-            await self._record_call(group, "cas", key, [self._last.get(key), self._next_value()])
+            await self._record_call(group, "cas", key, [self._last_values.get(key), self._next_value()])
         elif name == "update":
             await self._read_modify_write(group, key)
         elif name == "txn":
@@ -119,60 +123,61 @@ class RegisterClient:
             await self._record_call(group, "txn", None, {"then": [["delete", key] for key in group.keys]}, whole=True)
 
     async def _record_call(
-        self, group: KeyGroup, f: str, key: str | None, value: Json, *, whole: bool = False
+        self, group: KeyGroup, function: str, key: str | None, value: Json, *, whole: bool = False
     ) -> CallResult:
-        call = self._send_prefix_request(group, value) if whole else self._send_request(f, key, value)
-        answer = await self._process.record_call(f, key, value, call)
+        """Sends a request and records it in the history. With `whole`, a transaction is sent as a prefix request."""
+        call = self._send_prefix_request(group, value) if whole else self._send_request(function, key, value)
+        answer = await self._process.record_call(function, key, value, call)
         # An indeterminate read has no effect on the state.
-        if answer.outcome == "info" and f != "get":
+        if answer.outcome == "info" and function != "get":
             group.lost += 1
         return answer
 
-    async def _send_request(self, f: str, key: str | None, value: Any) -> Json:
+    async def _send_request(self, function: str, key: str | None, value: Any) -> Json:
         kv = self._access.kv
-        if f == "txn":
-            done = await kv.Txn(etcd.to_txn_request(value), timeout=self._access.timeout_s)
-            return etcd.to_txn_result(done, versions=self._mix.tells_versions)
+        if function == "txn":
+            response = await kv.Txn(etcd.to_txn_request(value), timeout=self._access.timeout_s)
+            return etcd.to_txn_result(response, versions=self._mix.tells_versions)
         assert key is not None
         name = key.encode()
-        if f == "put":
+        if function == "put":
             put = await kv.Put(PutRequest(key=name, value=str(value).encode()), timeout=self._access.timeout_s)
-            self._last[key] = str(value)
+            self._last_values[key] = str(value)
             return {"revision": put.header.revision}
-        if f == "get":
-            found = await kv.Range(RangeRequest(key=name), timeout=self._access.timeout_s)
-            self._last[key] = found.kvs[0].value.decode() if found.kvs else None
-            first = found.kvs[0] if found.kvs else None
-            return etcd.to_get_result(first, found.header.revision, versions=self._mix.tells_versions)
-        if f == "delete":
-            gone = await kv.DeleteRange(DeleteRangeRequest(key=name), timeout=self._access.timeout_s)
-            self._last[key] = None
-            return {"deleted": gone.deleted, "revision": gone.header.revision}
-        assert f == "cas"
+        if function == "get":
+            read = await kv.Range(RangeRequest(key=name), timeout=self._access.timeout_s)
+            pair = read.kvs[0] if read.kvs else None
+            self._last_values[key] = None if pair is None else pair.value.decode()
+            return etcd.to_get_result(pair, read.header.revision, versions=self._mix.tells_versions)
+        if function == "delete":
+            deletion = await kv.DeleteRange(DeleteRangeRequest(key=name), timeout=self._access.timeout_s)
+            self._last_values[key] = None
+            return {"deleted": deletion.deleted, "revision": deletion.header.revision}
+        assert function == "cas"
         old, new = value
         txn = etcd.to_txn_request({"compare": [_unchanged_value_condition(key, old)], "then": [["put", key, new]]})
         swapped = await kv.Txn(txn, timeout=self._access.timeout_s)
         if swapped.succeeded:
-            self._last[key] = str(new)
+            self._last_values[key] = str(new)
         return {"succeeded": swapped.succeeded, "revision": swapped.header.revision}
 
     async def _send_prefix_request(self, group: KeyGroup, value: Any) -> Json:
         """Reads or deletes a key group with one prefix request, and returns the result in transaction form."""
-        reads = value["then"][0][0] == "get"
+        kind, _ = value["then"][0]  # All operations are of the same kind.
         keys = etcd.prefix_range_request(group.prefix)
         versions = self._mix.tells_versions
         results: list[Json]
-        if reads:
-            found = await self._access.kv.Range(keys, timeout=self._access.timeout_s)
-            there = {each.key.decode(): each for each in found.kvs}
-            results = [etcd.to_get_result(there.get(key), None, versions=versions) for key in group.keys]
-            return {"succeeded": True, "revision": found.header.revision, "results": results}
-        gone = await self._access.kv.DeleteRange(
+        if kind == "get":
+            range_response = await self._access.kv.Range(keys, timeout=self._access.timeout_s)
+            pairs_by_key = {pair.key.decode(): pair for pair in range_response.kvs}
+            results = [etcd.to_get_result(pairs_by_key.get(key), None, versions=versions) for key in group.keys]
+            return {"succeeded": True, "revision": range_response.header.revision, "results": results}
+        deletion = await self._access.kv.DeleteRange(
             DeleteRangeRequest(key=keys.key, range_end=keys.range_end, prev_kv=True), timeout=self._access.timeout_s
         )
-        deleted = {each.key.decode() for each in gone.prev_kvs}
+        deleted = {pair.key.decode() for pair in deletion.prev_kvs}
         results = [{"deleted": int(key in deleted)} for key in group.keys]
-        return {"succeeded": True, "revision": gone.header.revision, "results": results}
+        return {"succeeded": True, "revision": deletion.header.revision, "results": results}
 
     async def _read_modify_write(self, group: KeyGroup, key: str) -> None:
         """Reads a key and writes it if it is unchanged, retrying on another member if the response is lost.
@@ -182,14 +187,14 @@ class RegisterClient:
         answer = await self._record_call(group, "get", key, None)
         if answer.outcome != "ok":
             return
-        mod = answer.value.get("mod_revision", 0)
-        asked: Json = {
-            "compare": [[key, "mod_revision", "=", mod]],
+        mod_revision = answer.value.get("mod_revision", 0)
+        txn: Json = {
+            "compare": [[key, "mod_revision", "=", mod_revision]],
             "then": [["put", key, self._next_value()]],
             "else": [["get", key]],
         }
         for _ in range(UPDATE_ATTEMPTS_MAX):
-            answer = await self._record_call(group, "txn", None, asked)
+            answer = await self._record_call(group, "txn", None, txn)
             if answer.outcome == "ok" or self._stopping.is_set():
                 return
 
@@ -199,22 +204,22 @@ class RegisterClient:
         keys = source.sample(group.keys, source.randint(1, len(group.keys)))
 
         def steps() -> list[Json]:
-            made: list[Json] = []
+            operations: list[Json] = []
             for key in keys:
                 kind = source.choice(("put", "put", "get", "delete"))
-                made.append(["put", key, self._next_value()] if kind == "put" else [kind, key])
-            return made
+                operations.append(["put", key, self._next_value()] if kind == "put" else [kind, key])
+            return operations
 
         value: dict[str, Json] = {"then": steps()}
         if source.random() < 0.5:
             key = source.choice(keys)
-            value["compare"] = [_unchanged_value_condition(key, self._last.get(key))]
+            value["compare"] = [_unchanged_value_condition(key, self._last_values.get(key))]
             value["else"] = steps() if source.random() < 0.5 else []
         return value
 
     def _next_value(self) -> str:
-        self._written += 1
-        return f"{self._process.name}:{self._written}"
+        self._write_count += 1
+        return f"{self._process.name}:{self._write_count}"
 
 
 def _unchanged_value_condition(key: str, value: Json) -> list[Json]:

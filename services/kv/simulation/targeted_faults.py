@@ -45,7 +45,8 @@ async def inject_stale_candidate(cluster: KvCluster) -> None:
         await asyncio.sleep(random.uniform(0.5, 1.5))
         net.heal()
         leader.record_event("is cut off")
-        net.partition([leader.name], [host.name for host in (*cluster.members, *cluster.clients) if host is not leader])
+        others = [host.name for host in (*cluster.members, *cluster.clients) if host is not leader]
+        net.partition([leader.name], others)
         await asyncio.sleep(random.uniform(2.5, 4))
         net.heal()
         world.record_event("healed")
@@ -86,8 +87,8 @@ async def uncommitted_log_tail(cluster: KvCluster) -> None:
         leader.record_event("is cut off with all clients")
         net.partition([host.name for host in inside], [host.name for host in others])
         await asyncio.sleep(random.uniform(2.0, 2.5))
-        second = await _wait_for_leader(cluster, but=leader)
-        second.kill()
+        second_leader = await _wait_for_leader(cluster, but=leader)
+        second_leader.kill()
         await asyncio.sleep(random.uniform(2.0, 2.5))
         net.heal()
         cluster.boot_all()
@@ -105,8 +106,8 @@ async def inject_wiped_voter(cluster: KvCluster) -> None:
         leader = await cluster.wait_for_leader()
         wiped, behind = random.sample([member for member in cluster.members if member is not leader], 2)
         behind.record_event("falls behind")
-        near = [host.name for host in (leader, wiped, *cluster.clients)]
-        net.partition([behind.name], near)
+        connected = [host.name for host in (leader, wiped, *cluster.clients)]
+        net.partition([behind.name], connected)
         await asyncio.sleep(random.uniform(0.5, 1.5))
         wiped.kill()
         wiped.wipe()
@@ -141,35 +142,38 @@ async def _run_raft_figure_8(cluster: KvCluster) -> None:
     random = cluster.world.random
     net = cluster.world.net
     leader = await cluster.wait_for_leader()
-    friend, *rest = random.sample([member for member in cluster.members if member is not leader], 4)
-    near = [leader.name, friend.name, *(client.name for client in cluster.clients)]
-    far = [member.name for member in rest]
-    world.record_event(f"{leader.name} and {friend.name} are alone")
-    net.partition(near, far)
+    follower, *rest = random.sample([member for member in cluster.members if member is not leader], 4)
+    minority_side = [leader.name, follower.name, *(client.name for client in cluster.clients)]
+    majority_side = [member.name for member in rest]
+    world.record_event(f"{leader.name} and {follower.name} are alone")
+    net.partition(minority_side, majority_side)
     # Let in-flight entries be written. No member campaigns before this time has passed.
     await asyncio.sleep(cluster.shape.election_ms / 1000 * 0.9)
-    late = await _crash_next_leader(cluster, rest) or rest[0]
-    committed = await _highest_commit_index(cluster, [leader, friend])
-    for name in far:
+    crashed = await _crash_next_leader(cluster, rest)
+    if crashed is None:
+        crashed = rest[0]
+    committed = await _highest_commit_index(cluster, [leader, follower])
+    for name in majority_side:
         # Drop the messages that the crashed member sent.
-        if name != late.name:
-            net.reset_connections(late.name, name)
-            net.heal_link(late.name, name)
-    _restore_links(cluster, near, far)
+        if name != crashed.name:
+            net.reset_connections(crashed.name, name)
+            net.heal_link(crashed.name, name)
+    _restore_links(cluster, minority_side, majority_side)
     try:
         async with asyncio.timeout(ELECTION_S_MAX):
             while True:
-                if await _highest_commit_index(cluster, [leader, friend]) > committed:
+                commit_index = await _highest_commit_index(cluster, [leader, follower])
+                if commit_index > committed:
                     break
                 await asyncio.sleep(world.options.latency_s / 5)
     except TimeoutError:
         world.record_event("no member replicates the old entry")
-    world.record_event(f"{leader.name} and {friend.name} are alone again")
-    net.partition(near, far)
-    if late.process is None:
-        cluster.boot(late)
+    world.record_event(f"{leader.name} and {follower.name} are alone again")
+    net.partition(minority_side, majority_side)
+    if crashed.process is None:
+        cluster.boot(crashed)
     await asyncio.sleep(random.uniform(1.0, 1.5))
-    _restore_links(cluster, near, far)
+    _restore_links(cluster, minority_side, majority_side)
     cluster.boot_all()
     await asyncio.sleep(random.uniform(0.5, 1.0))
 
@@ -181,7 +185,8 @@ def _restore_links(cluster: KvCluster, side: list[str], other: list[str]) -> Non
 
 
 async def _highest_commit_index(cluster: KvCluster, members: list[SimHost]) -> int:
-    return max(0 if status is None else status.raftIndex for status in await cluster.observer.statuses(members))
+    statuses = await cluster.observer.statuses(members)
+    return max(0 if status is None else status.raftIndex for status in statuses)
 
 
 async def _crash_next_leader(cluster: KvCluster, members: list[SimHost]) -> SimHost | None:
@@ -192,7 +197,10 @@ async def _crash_next_leader(cluster: KvCluster, members: list[SimHost]) -> SimH
     elected: asyncio.Future[SimHost] = asyncio.get_running_loop().create_future()
 
     def on_log_write(host: SimHost) -> None:
-        if host not in members or elected.done() or cluster.services[host.name].role()[0] != "leader":
+        if host not in members or elected.done():
+            return
+        role, *_ = cluster.services[host.name].role()
+        if role != "leader":
             return
         for other in members:
             if other is not host:
@@ -202,18 +210,20 @@ async def _crash_next_leader(cluster: KvCluster, members: list[SimHost]) -> SimH
     cluster.world.sites.watch(AFTER_WRITE, on_log_write)
     try:
         async with asyncio.timeout(ELECTION_S_MAX):
-            dead = await elected
+            new_leader = await elected
     except TimeoutError:
         return None
     finally:
         cluster.world.sites.disarm(AFTER_WRITE)
     await asyncio.sleep(FIRST_ENTRY_DURABLE_S)
-    dead.crash()
-    return dead
+    new_leader.crash()
+    return new_leader
 
 
 async def _wait_for_leader(cluster: KvCluster, *, but: SimHost | None = None) -> SimHost:
     """Waits for a leader and returns it. If the leader is the host `but`, returns a random other live member."""
     leader = await cluster.wait_for_leader()
+    if leader is not but:
+        return leader
     others = [member for member in cluster.members if member is not but and member.process is not None]
-    return leader if leader is not but else cluster.world.random.choice(others)
+    return cluster.world.random.choice(others)

@@ -28,6 +28,7 @@ class WatchResult:
     until: int = 0
     """The revision up to which all events were received."""
     compacted: int = 0
+    """The compact revision with which the server cancelled the watch, or 0."""
     since: int = 0
     """The revision at which the watch was created, if it started at the current revision."""
 
@@ -71,22 +72,25 @@ class WatchClient:
 
     async def watch(self, life_s: float, *, asks_progress: bool, until: int | None = None) -> WatchResult:
         """Runs one watch stream for `life_s` seconds, or until it has delivered revision `until`."""
-        asked: dict[str, Json] = {"prefix": self._prefix, "id": 0}
+        arguments: dict[str, Json] = {"prefix": self._prefix, "id": 0}
         if self.next:
-            asked["from"] = self.next
-        invocation = self._recorder.invoke(self._name, "watch", None, asked)
+            arguments["from"] = self.next
+        invocation = self._recorder.invoke(self._name, "watch", None, arguments)
         result = WatchResult()
         error: Json = None
         # Rely on the call's deadline: cancelling a read would end the stream before the final progress request.
         call = self._access.watch.Watch(timeout=life_s + PROGRESS_S)
-        asking = asyncio.create_task(self._request_progress(call, life_s if asks_progress else None))
+        progress_after_s = life_s if asks_progress else None
+        progress_task = asyncio.create_task(self._request_progress(call, progress_after_s))
         try:
             await call.write(self._create_request())
             await self._read_responses(call, result, until)
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError) as failure:
-            error = failure.code().name if isinstance(failure, grpc.aio.AioRpcError) else str(failure)
+        except grpc.aio.AioRpcError as failure:
+            error = failure.code().name
+        except asyncio.InvalidStateError as failure:
+            error = str(failure)
         finally:
-            asking.cancel()
+            progress_task.cancel()
             call.cancel()
         self._recorder.info(invocation, result.as_json(), error)
         if result.compacted or result.until:
@@ -98,21 +102,21 @@ class WatchClient:
         creation = pb.WatchCreateRequest(key=keys.key, range_end=keys.range_end, start_revision=self.next)
         return pb.WatchRequest(create_request=creation)
 
-    async def _read_responses(self, call: WatchCall, told: WatchResult, until: int | None) -> None:
+    async def _read_responses(self, call: WatchCall, result: WatchResult, until: int | None) -> None:
         """Reads watch responses until the stream ends, is compacted, or reaches the revision `until`."""
-        while not told.compacted and (until is None or told.until < until):
+        while not result.compacted and (until is None or result.until < until):
             response = await call.read()
             if not isinstance(response, pb.WatchResponse):
                 return
-            told.add_response(response)
+            result.add_response(response)
             if response.created:
                 if not self.next:
                     # The watch delivers all events after this revision.
-                    told.since = told.until = response.header.revision
+                    result.since = result.until = response.header.revision
                 if until is not None:
                     await call.write(pb.WatchRequest(progress_request=pb.WatchProgressRequest()))
-            elif not response.events and not response.canceled:
-                told.until = max(told.until, response.header.revision)
+            elif not response.events and not response.canceled:  # A progress notification.
+                result.until = max(result.until, response.header.revision)
                 if until is None:
                     return
 

@@ -48,8 +48,8 @@ class WorkloadMix:
     @staticmethod
     def choose_random(source: random.Random, clients: int) -> "WorkloadMix":
         pick = source.choice
-        done = [name for name in OPERATIONS if name in ALWAYS or source.random() < 0.5]
-        weights = {name: source.choice((1.0, 3.0)) for name in done}
+        enabled_operations = [name for name in OPERATIONS if name in ALWAYS or source.random() < 0.5]
+        weights = {name: source.choice((1.0, 3.0)) for name in enabled_operations}
         registers = pick((1, 2, 2))
         lists = pick((0, 1, 1))
         locks = pick((0, 1))

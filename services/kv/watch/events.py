@@ -70,7 +70,9 @@ def previous_record_key(store: MvccStore, key: bytes, record: bytes, revision: i
     It is what a read at the previous revision would return, so there is none if that revision is compacted. A put that
     created the key has none, even if the same transaction had deleted the key before.
     """
-    if revision - 1 < store.compact_revision or not (is_delete or not _is_creation(record)):
+    if revision - 1 < store.compact_revision:
+        return None
+    if not is_delete and _is_creation(record):
         return None
     history = store.key_history(key)
     return None if history is None else history.record_at(revision - 1)

@@ -85,7 +85,7 @@ class WatchHub(ChangeObserver):
         """Adds a watcher. If it starts at a past revision, it first catches up from the store."""
         start = watcher.interest.start_revision
         if start == 0 or start > self.revision:
-            watcher.next_revision = start or self.revision + 1
+            watcher.next_revision = start or self.revision + 1  # 0 starts at the next revision.
             self._mark_caught_up(watcher)
         else:
             self._behind[watcher] = None
@@ -115,7 +115,7 @@ class WatchHub(ChangeObserver):
     def on_changes(self, changes: Sequence[KvChange], *, more: bool = False) -> None:
         """Queues each change for the matching live watchers, and wakes each of their streams once."""
         self.is_mid_revision = more
-        touched = self._watchers_to_wake
+        to_wake = self._watchers_to_wake
         by_key = self._by_key
         by_range = self._by_range
         store = self._store()
@@ -131,9 +131,8 @@ class WatchHub(ChangeObserver):
                 interested.extend(by_range.stab(change.key))
             for watcher in interested:
                 interest = watcher.interest
-                if change.revision < watcher.next_revision or not (
-                    interest.wants_deletes if is_delete else interest.wants_puts
-                ):
+                wants_event_type = interest.wants_deletes if is_delete else interest.wants_puts
+                if change.revision < watcher.next_revision or not wants_event_type:
                     continue
                 if interest.wants_previous:
                     if event_with_previous is None:
@@ -146,14 +145,14 @@ class WatchHub(ChangeObserver):
                     data = event
                 watcher.pending.append(data)
                 watcher.pending_bytes += len(data)
-                touched[watcher] = None
+                to_wake[watcher] = None
                 if watcher.pending_bytes > PENDING_BYTES_MAX or len(watcher.pending) > PENDING_EVENTS_MAX:
                     # Do it immediately, so that the rest of a large transaction is not buffered per watcher.
                     self._mark_unsynced(watcher)
         if more:
             return
         self._watchers_to_wake = {}
-        for watcher in touched:
+        for watcher in to_wake:
             watcher.wake(watcher)
         for callback in list(self.on_revision):
             callback()
@@ -199,6 +198,7 @@ class WatchHub(ChangeObserver):
         self._behind[watcher] = None
 
     def _catch_up(self, watcher: Watcher) -> Steps[EventBatch]:
+        """Reads a watcher's next batch from the store, and makes it live if it has reached the current revision."""
         store = self._store()
         if watcher.next_revision < store.compact_revision:
             raise HistoryCompacted
@@ -207,16 +207,23 @@ class WatchHub(ChangeObserver):
         position = view.bound
         events: list[bytes] = []
         stored: list[StoredEvent] = []
-        size = visited = revision = 0
-        # Writes may occur between steps, so each step starts a new scan.
-        while records := list(
-            islice(store.engine.scan(position, revision_start_key(store.revision + 1)), RECORDS_PER_STEP)
-        ):
+        size = 0
+        visited = 0
+        revision = 0
+        while True:
+            # Writes may occur between steps, so each step starts a new scan.
+            end = revision_start_key(store.revision + 1)
+            records = list(islice(store.engine.scan(position, end), RECORDS_PER_STEP))
+            if not records:
+                break
             for name, record in records:
-                if main_revision(name) != revision:
-                    if size >= CATCH_UP_BYTES or visited >= CATCH_UP_RECORDS:
+                starts_revision = main_revision(name) != revision
+                if starts_revision:
+                    is_batch_full = size >= CATCH_UP_BYTES or visited >= CATCH_UP_RECORDS
+                    if is_batch_full:
                         watcher.next_revision = revision + 1
-                        return EventBatch(events if size <= LARGE_BYTES else LargeEvents(view, stored, size), revision)
+                        batch_events = events if size <= LARGE_BYTES else LargeEvents(view, stored, size)
+                        return EventBatch(batch_events, revision)
                     revision = main_revision(name)
                 visited += 1
                 key = key_of_record(record)
@@ -238,7 +245,9 @@ class WatchHub(ChangeObserver):
                     if watcher.sync is not WatcherSyncState.BEHIND or store.is_replaced:
                         # The watcher was removed, or will resume from the same revision in the new store.
                         return EventBatch([], watcher.next_revision - 1)
-            position = records[-1][0] + b"\0"
+            last_name, _ = records[-1]
+            position = last_name + b"\0"
         watcher.next_revision = max(watcher.next_revision, store.revision + 1)
         self._mark_caught_up(watcher)
-        return EventBatch(events if size <= LARGE_BYTES else LargeEvents(view, stored, size), store.revision)
+        batch_events = events if size <= LARGE_BYTES else LargeEvents(view, stored, size)
+        return EventBatch(batch_events, store.revision)

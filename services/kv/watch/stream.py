@@ -50,16 +50,18 @@ class WatchStream:
         self._next_id = 0
         self._control_responses: deque[pb.WatchResponse] = deque()
         self._ready: dict[Watcher, None] = {}
+        """The watchers that may have events to send."""
         self._progress_requested = False
+        """Whether a progress request awaits its response, which is sent once all watchers have caught up."""
         self.ended: EtcdError | None = None
         """The error with which the server closes the stream, once the pending responses are written."""
         self.denial_reason: Callable[[bytes, bytes | None], str] = lambda _low, _high: ""
         """Returns the reason why the client may not watch a key range, or an empty string if it may."""
         self.on_watcher_error: Callable[[EtcdError, bytes, bytes | None], None] = lambda _error, _low, _high: None
         """The callback that gets the error and the key range of each watcher that the server rejects or cancels."""
-        self._work = asyncio.Event()
-        self._room = asyncio.Event()
-        self._room.set()
+        self._has_work = asyncio.Event()
+        self._has_capacity = asyncio.Event()
+        self._has_capacity.set()
 
     # ---- input
 
@@ -71,12 +73,12 @@ class WatchStream:
             self._cancel_watcher(request.cancel_request.watch_id)
         elif kind == "progress_request" and self._watchers:
             self._progress_requested = True
-            self._hub.on_revision[self._work.set] = None
-            self._work.set()
+            self._hub.on_revision[self._has_work.set] = None
+            self._has_work.set()
 
     def wake(self, watcher: Watcher) -> None:
         self._ready[watcher] = None
-        self._work.set()
+        self._has_work.set()
 
     def send_progress_notifications(self) -> None:
         """Sends progress notifications to the watchers that requested them and have had no events since
@@ -101,7 +103,7 @@ class WatchStream:
     def end(self, reason: EtcdError) -> None:
         """Requests that the stream be closed with an error."""
         self.ended = reason
-        self._work.set()
+        self._has_work.set()
 
     def close(self) -> None:
         for watcher in self._watchers.values():
@@ -109,16 +111,16 @@ class WatchStream:
         self._watchers.clear()
         self._ready.clear()
         self._control_responses.clear()
-        self._hub.on_revision.pop(self._work.set, None)
+        self._hub.on_revision.pop(self._has_work.set, None)
 
     async def wait_for_capacity(self) -> None:
-        await self._room.wait()
+        await self._has_capacity.wait()
 
     # ---- output
 
     async def wait(self) -> None:
         """Waits until `poll` may have responses."""
-        await self._work.wait()
+        await self._has_work.wait()
 
     def poll(self) -> Iterator[Steps[list[PendingResponse]]]:
         """Yields step generators that build the pending responses: control responses, then at most one event batch per
@@ -129,23 +131,24 @@ class WatchStream:
         ready, self._ready = self._ready, {}
         for watcher in ready:
             yield self._take_event_responses(watcher)
-        if self._progress_requested and not self._ready and all(map(self._is_caught_up, self._watchers.values())):
+        may_report_progress = self._progress_requested and not self._ready
+        if may_report_progress and all(map(self._is_caught_up, self._watchers.values())):
             self._progress_requested = False
-            self._hub.on_revision.pop(self._work.set, None)
+            self._hub.on_revision.pop(self._has_work.set, None)
             if self._watchers:
                 self._queue_response(self._new_response(NO_WATCH_ID, self._hub.revision))
                 yield self._take_control_responses()
         if not self._ready and not self._control_responses:
-            self._work.clear()
+            self._has_work.clear()
 
     # ---- internals
 
     def _take_control_responses(self) -> Steps[list[PendingResponse]]:
-        answers = [PendingResponse(answer, b"") for answer in self._control_responses]
+        responses = [PendingResponse(response, b"") for response in self._control_responses]
         self._control_responses.clear()
-        self._room.set()
-        yield from ()
-        return answers
+        self._has_capacity.set()
+        yield from ()  # Makes this a step generator, like the other items of `poll`.
+        return responses
 
     def _take_event_responses(self, watcher: Watcher) -> Steps[list[PendingResponse]]:
         if watcher.sync is WatcherSyncState.CLOSED:
@@ -154,8 +157,11 @@ class WatchStream:
             batch = yield from self._hub.next_batch(watcher)
         except HistoryCompacted:
             return [PendingResponse(self._cancel_compacted(watcher, self._hub.compact_revision), b"")]
-        if batch.events and watcher.interest.simulates_compaction and self._watchers.get(watcher.id) is watcher:
-            return [PendingResponse(self._cancel_compacted(watcher, self._hub.revision), b"")]
+        if batch.events and watcher.interest.simulates_compaction:
+            # The client may have cancelled the watcher while the batch was being read.
+            is_still_registered = self._watchers.get(watcher.id) is watcher
+            if is_still_registered:
+                return [PendingResponse(self._cancel_compacted(watcher, self._hub.revision), b"")]
         if watcher.sync is WatcherSyncState.BEHIND:
             self._ready[watcher] = None
         if not batch.events:
@@ -175,8 +181,8 @@ class WatchStream:
     def _queue_response(self, response: pb.WatchResponse) -> None:
         self._control_responses.append(response)
         if len(self._control_responses) > PENDING_RESPONSES_MAX:
-            self._room.clear()
-        self._work.set()
+            self._has_capacity.clear()
+        self._has_work.set()
 
     def _new_response(self, watch_id: int, revision: int) -> pb.WatchResponse:
         return pb.WatchResponse(header=self._header(revision), watch_id=watch_id)
@@ -250,20 +256,21 @@ class WatchStream:
         response.compact_revision = compact_revision
         return response
 
-    def _event_responses(self, watcher: Watcher, piece: EventBatch) -> Steps[list[PendingResponse]]:
+    def _event_responses(self, watcher: Watcher, batch: EventBatch) -> Steps[list[PendingResponse]]:
         """Converts a batch to one response, or to several fragments if it is large and the client allows that."""
         size_max = self._fragment_bytes if watcher.interest.may_fragment else UNLIMITED
         parts: list[Part]
-        if isinstance(piece.events, LargeEvents):
-            parts = [*(yield from piece.events.split(size_max))]
-        elif sum(map(len, piece.events)) < size_max:
-            parts = [encode_repeated(WATCH_RESPONSE_EVENTS, piece.events)]
+        if isinstance(batch.events, LargeEvents):
+            fragments = yield from batch.events.split(size_max)
+            parts = list(fragments)
+        elif sum(map(len, batch.events)) < size_max:
+            parts = [encode_repeated(WATCH_RESPONSE_EVENTS, batch.events)]
         else:
-            runs = yield from split_events(piece.events, map(len, piece.events), size_max)
+            runs = yield from split_events(batch.events, map(len, batch.events), size_max)
             parts = [encode_repeated(WATCH_RESPONSE_EVENTS, run) for run, _ in runs]
-        due = []
+        responses = []
         for number, events in enumerate(parts, 1):
-            response = self._new_response(watcher.id, piece.revision)
+            response = self._new_response(watcher.id, batch.revision)
             response.fragment = number < len(parts)
-            due.append(PendingResponse(response, events))
-        return due
+            responses.append(PendingResponse(response, events))
+        return responses
