@@ -21,6 +21,8 @@ from services.lock.records import EntryRecord, decode_entry, encode_entry
 from services.lock.view import LockQueueCache
 
 State = Literal["absent", "waiting", "granted", "gone"]
+_LAST_IN_QUEUE = 1 << 62
+"""A create revision above that of any existing entry."""
 
 
 @dataclass(eq=False, slots=True)
@@ -50,13 +52,16 @@ class SessionEntry:
     wanted: EntryRecord | None
     """The entry record to store in kv, without its `holds`. None for an election, whose client sets the value."""
     tell_gone: Callable[["SessionEntry"], None]
+    """The callback for the removal of the key by another party."""
     holds: dict[int, LockAcquisition] = field(default_factory=dict)
     state: State = "absent"
     create_revision: int = 0
     mod_revision: int = 0
     record: EntryRecord | None = None
+    """The record that kv stores at `mod_revision`. None for an election, and while the key is absent."""
     value: bytes = b""
     oldest_token: int = 0
+    """The token of the oldest holder at the time of the grant, or 0 before the grant."""
     writing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """The mutex that is held while this entry's key in kv is being modified."""
     write_failure: KvUnavailable | None = None
@@ -87,9 +92,10 @@ class SessionEntry:
     @asynccontextmanager
     async def write_turn(self) -> AsyncIterator[None]:
         """Holds `writing` for a request. Raises KvUnavailable if an earlier write times out while it waits."""
-        earlier = self.write_failure
+        failure_before_wait = self.write_failure
         async with self.writing:
-            if (failure := self.write_failure) is not None and failure is not earlier:
+            failure = self.write_failure
+            if failure is not None and failure is not failure_before_wait:
                 raise KvUnavailable(failure.code, failure.message, definite=True)
             try:
                 yield
@@ -105,11 +111,12 @@ class SessionEntry:
     def load_from_kv(self, pair: KeyValue) -> None:
         """Loads the entry from the kv key-value `pair`. Raises LockRequestError if its lock mode is incompatible."""
         record = decode_entry(pair.value)
-        if (record is None) != self.is_election_candidate or (record is not None and not self.is_compatible(record)):
-            found = record.mode if record is not None else "an election or a lock of another client"
+        matches_request = self.is_election_candidate if record is None else self.is_compatible(record)
+        if not matches_request:
+            queued_as = record.mode if record is not None else "an election or a lock of another client"
             raise LockRequestError(
                 StatusCode.FAILED_PRECONDITION,
-                f"this session is already queued for that lock as {found}, so it cannot also queue as {self.mode}",
+                f"this session is already queued for that lock as {queued_as}, so it cannot also queue as {self.mode}",
             )
         self.record = record
         self.value = pair.value
@@ -145,18 +152,19 @@ class SessionEntry:
         wanted = self.wanted
         if wanted is None:
             return not list(entries)
-        own = QueueEntry(self.key, 1 << 62, 0, self.lease, wanted.mode, wanted.permits, wanted.limit)
-        return any(entry is own for entry in iter_holders([*entries, own]))
+        candidate = QueueEntry(self.key, _LAST_IN_QUEUE, 0, self.lease, wanted.mode, wanted.permits, wanted.limit)
+        return any(entry is candidate for entry in iter_holders([*entries, candidate]))
 
     def has_limit_conflict(self, entries: Iterable[QueueEntry]) -> bool:
         """Returns whether an older queue entry has a different semaphore limit, which rejects this entry."""
         wanted = self.wanted
         if wanted is None or wanted.mode != "semaphore":
             return False
-        return any(
-            entry.mode == "semaphore" and entry.limit != wanted.limit and entry.create_revision < self.create_revision
-            for entry in entries
-        )
+        for entry in entries:
+            is_older = entry.create_revision < self.create_revision
+            if is_older and entry.mode == "semaphore" and entry.limit != wanted.limit:
+                return True
+        return False
 
     def on_granted(self, oldest: QueueEntry) -> None:
         if self.state != "waiting":

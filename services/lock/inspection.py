@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 FORCED_RELEASE_HOLDERS_MAX = 32
 """Maximum holders that one forced release removes. Each takes one transaction."""
+_DEFAULT_LIST_PAGE = 1000
+_DEFAULT_AUDIT_PAGE = 100
 
 
 class LockAdmin:
@@ -37,8 +39,10 @@ class LockAdmin:
     async def inspect(self, request: lock_pb2.InspectRequest) -> lock_pb2.InspectResponse:
         check_name(request.name)
         entries = await self._read_queue(request.name)
-        waits = blockers_by_key(entries)
-        return lock_pb2.InspectResponse(queue=[_entry_to_proto(entry, waits.get(entry.key, b"")) for entry in entries])
+        blockers = blockers_by_key(entries)
+        return lock_pb2.InspectResponse(
+            queue=[_entry_to_proto(entry, blockers.get(entry.key, b"")) for entry in entries]
+        )
 
     async def list_locks(self, request: lock_pb2.ListRequest, client: "Principal | None") -> lock_pb2.ListResponse:
         """Lists the locks whose names start with `request.prefix`. Lock keys are recognized by their format.
@@ -46,7 +50,7 @@ class LockAdmin:
         Other keys of kv count against the limit only for the operator. A user could otherwise learn their names from
         the page tokens, or from the positions at which pages end.
         """
-        limit = request.limit or 1000
+        limit = request.limit or _DEFAULT_LIST_PAGE
         if limit > limits.LIST_PAGE_MAX:
             raise invalid_argument(f"limit is {limit}; at most {limits.LIST_PAGE_MAX}")
         check_text("prefix", request.prefix, limits.NAME_BYTES_MAX)
@@ -57,16 +61,15 @@ class LockAdmin:
         end = prefix_end(prefix) if prefix else b"\0"
         entries: dict[str, int] = {}
         next_page_token = b""
-        user = None if client is None or client.holds_cluster_key else client
-        scan = pb.RangeRequest(key=start, range_end=end, limit=limit if user is None else 0, keys_only=True)
+        user = None if client is None or client.holds_cluster_key else client  # None is the operator.
+        scan_limit = limit if user is None else 0
+        scan = pb.RangeRequest(key=start, range_end=end, limit=scan_limit, keys_only=True)
         async for page in self._kv.pages(scan):
             for pair in page.kvs:
                 name = lock_name_of(pair.key, pair.lease)
-                if (
-                    name is None
-                    or pair.key.startswith(b"orrery/lock/")
-                    or not (user is None or user.allows("read", name))
-                ):
+                if name is None or pair.key.startswith(b"orrery/lock/"):
+                    continue
+                if user is not None and not user.allows("read", name):
                     continue
                 if not limit:
                     return _list_response(entries, pair.key)
@@ -80,11 +83,10 @@ class LockAdmin:
         check_name(request.name)
         check_text("who", request.who, limits.WHO_BYTES_MAX, needed=True)
         check_text("why", request.why, limits.WHY_BYTES_MAX, needed=True)
-        holders = [
-            entry
-            for entry in iter_holders(await self._read_queue(request.name))
-            if request.token in (0, entry.create_revision)
-        ]
+        queue = await self._read_queue(request.name)
+        holders = list(iter_holders(queue))
+        if request.token:
+            holders = [entry for entry in holders if entry.create_revision == request.token]
         if not holders:
             which = f"with token {request.token}" if request.token else "at all"
             raise LockRequestError(StatusCode.NOT_FOUND, f"{request.name!r} has no holder {which}")
@@ -109,7 +111,7 @@ class LockAdmin:
     async def list_forced_releases(
         self, request: lock_pb2.ListForcedReleasesRequest
     ) -> lock_pb2.ListForcedReleasesResponse:
-        limit = request.limit or 100
+        limit = request.limit or _DEFAULT_AUDIT_PAGE
         if limit > limits.AUDIT_PAGE_MAX:
             raise invalid_argument(f"limit is {limit}; at most {limits.AUDIT_PAGE_MAX}")
         if request.name:
@@ -123,16 +125,17 @@ class LockAdmin:
         return lock_pb2.ListForcedReleasesResponse(records=reversed(newest))
 
     async def _read_queue(self, name: str) -> list[QueueEntry]:
-        return (await read_lock_queue(self._kv, name, with_modes=True)).entries
+        snapshot = await read_lock_queue(self._kv, name, with_modes=True)
+        return snapshot.entries
 
     async def _remove_entry_with_audit(self, entry: QueueEntry, record: AuditRecord) -> bool:
         audit_key = AUDIT + b"%016x-%b" % (record.wall_ms, self._random.bytes(4).hex().encode())
-        same = pb.Compare(
+        unchanged = pb.Compare(
             key=entry.key, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=entry.create_revision
         )
         answer = await self._kv.txn(
             pb.TxnRequest(
-                compare=[same],
+                compare=[unchanged],
                 success=[
                     pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=entry.key)),
                     pb.RequestOp(request_put=pb.PutRequest(key=audit_key, value=msgspec.json.encode(record))),
@@ -161,14 +164,14 @@ def _list_response(entries: dict[str, int], next_page_token: bytes) -> lock_pb2.
     return lock_pb2.ListResponse(locks=listed, next_page_token=next_page_token)
 
 
-def _entry_to_proto(entry: QueueEntry, waits: bytes) -> lock_pb2.Place:
+def _entry_to_proto(entry: QueueEntry, blocker: bytes) -> lock_pb2.Place:
     return lock_pb2.Place(
         key=entry.key,
         session_id=entry.lease,
         token=entry.create_revision,
         mode="foreign" if entry.foreign else entry.mode,
-        granted=not waits,
-        waits_for=waits,
+        granted=not blocker,
+        waits_for=blocker,
         owner=entry.owner,
         holds=len(entry.holds),
         permits=entry.permits if entry.mode == "semaphore" else 0,

@@ -69,16 +69,16 @@ def blockers_by_key(entries: Sequence[QueueEntry]) -> dict[bytes, bytes]:
     An exclusive entry waits for its predecessor, and a shared entry for the last non-shared entry before it. A
     semaphore entry waits for the oldest holder, unless an entry of another mode precedes it.
     """
-    waits: dict[bytes, bytes] = {}
-    holders = sum(1 for _ in iter_holders(entries))
-    last_other = entries[0].key if entries else b""
+    blockers: dict[bytes, bytes] = {}
+    holder_count = sum(1 for _ in iter_holders(entries))
+    last_of_other_mode = entries[0].key if entries else b""
     for index, entry in enumerate(entries[1:], start=1):
-        before = entries[index - 1]
-        if entry.mode != before.mode:
-            last_other = before.key
-        if index >= holders:
-            waits[entry.key] = before.key if entry.mode == "exclusive" else last_other
-    return waits
+        predecessor = entries[index - 1]
+        if entry.mode != predecessor.mode:
+            last_of_other_mode = predecessor.key
+        if index >= holder_count:
+            blockers[entry.key] = predecessor.key if entry.mode == "exclusive" else last_of_other_mode
+    return blockers
 
 
 class LockQueue:

@@ -53,8 +53,11 @@ def session_entry_key(name: str, lease: int, hold_id: int = 0) -> bytes:
 
 def lock_name_of(key: bytes, lease: int) -> str | None:
     """Returns the name of the lock whose queue contains `key`, or None if the key is not a queue entry."""
+    name = lock_name_of_entry(key, lease)
+    if not name:
+        return None
     try:
-        return (lock_name_of_entry(key, lease) or b"").decode() or None
+        return name.decode()
     except UnicodeDecodeError:
         return None
 

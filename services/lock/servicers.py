@@ -114,7 +114,8 @@ class LockServicer:
                 self._none_left.set()
             reader.cancel()
             await asyncio.gather(reader, return_exceptions=True)
-        if not reader.cancelled() and (error := reader.exception()) is not None:
+        error = None if reader.cancelled() else reader.exception()
+        if error is not None:
             raise error
 
     async def acquire(self, request: pb.AcquireRequest, client: "Principal | None") -> pb.AcquireResponse:
@@ -153,7 +154,8 @@ class LockServicer:
             ) from None
         if first is None or first.WhichOneof("action") != "open":
             raise LockRequestError(StatusCode.INVALID_ARGUMENT, "the first request of a session must be open")
-        return LockSession(self._kv, self._context, await open_session(self._kv, first.open, client), client)
+        state = await open_session(self._kv, first.open, client)
+        return LockSession(self._kv, self._context, state, client)
 
 
 class ElectionServicer:
@@ -163,32 +165,32 @@ class ElectionServicer:
         self._kv = kv
         self._views = views
         self._observers_max = observers_max
-        self._latest: dict[_LeaderUpdateSlot, None] = {}
+        self._slots: dict[_LeaderUpdateSlot, None] = {}
 
     def stop(self) -> None:
         """Ends all observe streams, so that clients reconnect to another process."""
-        for latest in self._latest:
-            latest.stop()
+        for slot in self._slots:
+            slot.stop()
 
     async def observe(self, request: pb.LeaderRequest, context: CallContext) -> AsyncIterator[pb.Leadership]:
         try:
             check_name(request.name)
-            if len(self._latest) >= self._observers_max:
+            if len(self._slots) >= self._observers_max:
                 raise LockRequestError(
                     StatusCode.RESOURCE_EXHAUSTED, f"the limit of {self._observers_max} observers is reached"
                 )
         except LockRequestError as refused:
             await _abort_call(context, refused)
-        latest = _LeaderUpdateSlot()
+        slot = _LeaderUpdateSlot()
         view = self._views.get_or_create(request.name)
-        self._latest[latest] = None
-        view.add_observer(latest)
+        self._slots[slot] = None
+        view.add_observer(slot)
         try:
-            while (leadership := await latest.next_update()) is not None:
+            while (leadership := await slot.next_update()) is not None:
                 yield leadership
         finally:
-            view.remove_observer(latest)
-            del self._latest[latest]
+            view.remove_observer(slot)
+            del self._slots[slot]
         await context.abort(StatusCode.UNAVAILABLE, "this process is about to stop")
 
     async def leader(self, request: pb.LeaderRequest) -> pb.Leadership:
@@ -207,12 +209,12 @@ class _LeaderUpdateSlot:
     """The undelivered leader update for one election observer. A newer update replaces it."""
 
     def __init__(self) -> None:
-        self._news: pb.Leadership | None = None
+        self._update: pb.Leadership | None = None
         self._changed = asyncio.Event()
         self._is_stopped = False
 
     def on_leader_changed(self, head: KeyValue | None) -> None:
-        self._news = _leader_to_proto(head) if head is not None else pb.Leadership()
+        self._update = _leader_to_proto(head) if head is not None else pb.Leadership()
         self._changed.set()
 
     def stop(self) -> None:
@@ -221,10 +223,10 @@ class _LeaderUpdateSlot:
 
     async def next_update(self) -> pb.Leadership | None:
         """Waits for the next update. Returns None once stopped."""
-        while self._news is None:
+        while self._update is None:
             if self._is_stopped:
                 return None
             self._changed.clear()
             await self._changed.wait()
-        news, self._news = self._news, None
-        return news
+        update, self._update = self._update, None
+        return update

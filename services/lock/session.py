@@ -122,11 +122,10 @@ def _owner_id(client: "Principal | None") -> str:
 async def _create_session(kv: KvClient, request: pb.Open, user_id: str) -> SessionState:
     lease = await kv.grant(request.ttl_s + request.lock_delay_s)
     # kv may have extended the TTL so that the lease outlasts a leader change.
-    record = SessionRecord(
-        lease.TTL - request.lock_delay_s, request.lock_delay_s, request.owner, user_id or msgspec.UNSET
-    )
+    ttl_s = lease.TTL - request.lock_delay_s
+    record = SessionRecord(ttl_s, request.lock_delay_s, request.owner, user_id or msgspec.UNSET)
     key = session_key(lease.ID)
-    revision = await _write_session_record(kv, key, lease.ID, msgspec.json.encode(record), 0)
+    revision = await _write_session_record(kv, key, lease.ID, msgspec.json.encode(record), mod_revision=0)
     if revision is None:
         raise limits.LockRequestError(StatusCode.ABORTED, "another client wrote the session's record")
     return SessionState(SessionVersion(lease.ID, key, revision), record, is_resumed=False)
@@ -135,21 +134,26 @@ async def _create_session(kv: KvClient, request: pb.Open, user_id: str) -> Sessi
 async def _resume_session(kv: KvClient, lease: int, client: "Principal | None", *, is_ending: bool) -> SessionState:
     key = session_key(lease)
     for _ in range(limits.CAS_ATTEMPTS_MAX):
-        found = await kv.range(RangeRequest(key=key))
-        record = decode_record(found.kvs[0].value, SessionRecord) if found.kvs else None
+        response = await kv.range(RangeRequest(key=key))
+        record = decode_record(response.kvs[0].value, SessionRecord) if response.kvs else None
         if record is None:
             raise limits.SessionGone("there is no such session")
-        if client is not None and (record.user_id or "") != _owner_id(client) and not client.authorize("write"):
-            raise limits.LockRequestError(StatusCode.PERMISSION_DENIED, "the session belongs to another user")
-        if client is not None and not is_ending:
-            await _require_grants_for_locks(kv, lease, client)
-        left_s = (await kv.time_to_live(lease)).TTL
-        if left_s < record.lock_delay_s:
+        if client is not None:
+            is_owner = (record.user_id or "") == _owner_id(client)
+            if not is_owner and not client.authorize("write"):
+                raise limits.LockRequestError(StatusCode.PERMISSION_DENIED, "the session belongs to another user")
+            if not is_ending:
+                await _require_grants_for_locks(kv, lease, client)
+        lease_status = await kv.time_to_live(lease)
+        remaining_s = lease_status.TTL
+        if remaining_s < record.lock_delay_s:
             raise limits.SessionGone("the session is over; its locks are in their lock-delay")
-        if await kv.renew(lease) <= 0:
+        renewed_ttl_s = await kv.renew(lease)
+        if renewed_ttl_s <= 0:
             raise limits.SessionGone("the session is over")
         # Rewriting the record fences off any in-flight writes of earlier streams.
-        revision = await _write_session_record(kv, key, lease, found.kvs[0].value, found.kvs[0].mod_revision)
+        pair = response.kvs[0]
+        revision = await _write_session_record(kv, key, lease, pair.value, pair.mod_revision)
         if revision is not None:
             return SessionState(SessionVersion(lease, key, revision), record, is_resumed=True)
     raise limits.LockRequestError(StatusCode.ABORTED, "too many streams are resuming this session")
@@ -162,7 +166,8 @@ async def _require_grants_for_locks(kv: KvClient, lease: int, client: "Principal
     """
     if client.allows("write"):
         return
-    for key in (await kv.time_to_live(lease, keys=True)).keys:
+    lease_status = await kv.time_to_live(lease, keys=True)
+    for key in lease_status.keys:
         name = lock_name_of(key, lease)
         if name is not None and key != session_key(lease) and not client.authorize("write", name):
             raise limits.SessionGone(f"the session cannot be renewed: its user may no longer hold the lock {name!r}")
@@ -205,9 +210,10 @@ class Session:
         self._locks = SessionLocks(
             context, terms.version, terms.record.owner, self._spawn, self.on_entry_removed, self._on_hold_timeout
         )
-        self._open_ids: set[int] = set()
+        self._in_flight_ids: set[int] = set()
         self._renewed_s = context.clock.monotonic_s()
         self._is_over = False
+        """Whether the session was closed, lost or resumed on another stream, so that no more requests are served."""
 
     async def run(self, requests: AsyncIterator[pb.SessionRequest]) -> None:
         """Serves requests until the client closes the stream or the session ends. Raises LockRequestError if
@@ -246,41 +252,37 @@ class Session:
     def _dispatch_request(self, request: pb.SessionRequest) -> None:
         action = request.WhichOneof("action")
         if request.id == 0 or action is None or action == "open":
-            self._send_error(
-                request, limits.invalid_argument("a request needs a nonzero id and an action other than open")
-            )
+            error = limits.invalid_argument("a request needs a nonzero id and an action other than open")
+            self._send_error(request, error)
             return
-        if request.id in self._open_ids:
-            self._send_error(
-                request,
-                limits.LockRequestError(StatusCode.ALREADY_EXISTS, f"request {request.id} is already in progress"),
-            )
+        if request.id in self._in_flight_ids:
+            error = limits.LockRequestError(StatusCode.ALREADY_EXISTS, f"request {request.id} is already in progress")
+            self._send_error(request, error)
             return
-        if len(self._open_ids) >= 2 * limits.HOLDS_PER_SESSION_MAX:
-            self._send_error(
-                request, limits.LockRequestError(StatusCode.RESOURCE_EXHAUSTED, "too many requests are in progress")
-            )
+        if len(self._in_flight_ids) >= 2 * limits.HOLDS_PER_SESSION_MAX:
+            error = limits.LockRequestError(StatusCode.RESOURCE_EXHAUSTED, "too many requests are in progress")
+            self._send_error(request, error)
             return
-        self._open_ids.add(request.id)
+        self._in_flight_ids.add(request.id)
         self._spawn(self._handle_request(request.id, action, request), action)
 
     def _authorize(self, name: str) -> None:
         if self._client is not None and not self._client.authorize("write", name):
             raise limits.LockRequestError(StatusCode.PERMISSION_DENIED, "permission denied")
 
-    async def _acquire(self, wanted: pb.Acquire) -> pb.Granted:
+    async def _acquire(self, request: pb.Acquire) -> pb.Granted:
         """Acquires a lock, and releases it again if the client lost its permission while it waited."""
-        granted = await self._locks.acquire(wanted)
+        granted = await self._locks.acquire(request)
         try:
-            self._authorize(wanted.name)
+            self._authorize(request.name)
         except limits.LockRequestError:
-            is_semaphore = wanted.HasField("semaphore")
-            await self._locks.release(pb.Release(name=wanted.name, hold_id=wanted.hold_id, semaphore=is_semaphore))
+            is_semaphore = request.HasField("semaphore")
+            await self._locks.release(pb.Release(name=request.name, hold_id=request.hold_id, semaphore=is_semaphore))
             raise
         return granted
 
-    async def _handle_request(self, number: int, action: str, request: pb.SessionRequest) -> None:
-        response = pb.SessionResponse(id=number)
+    async def _handle_request(self, request_id: int, action: str, request: pb.SessionRequest) -> None:
+        response = pb.SessionResponse(id=request_id)
         try:
             if action in ("acquire", "proclaim"):
                 self._authorize(getattr(request, action).name)
@@ -313,31 +315,36 @@ class Session:
                 self._is_over = True
                 self.outbox.close()
         finally:
-            self._open_ids.discard(number)
+            self._in_flight_ids.discard(request_id)
 
     def _send_error(self, request: pb.SessionRequest, refused: limits.LockRequestError) -> None:
         self.on_error(refused.code, refused.message, requested_lock_name(request))
-        answer = pb.Refused(code=refused.code.value[0], message=refused.message, definite=refused.definite)
+        code_number, _ = refused.code.value
+        answer = pb.Refused(code=code_number, message=refused.message, definite=refused.definite)
         self.outbox.put(pb.SessionResponse(id=request.id, refused=answer))
 
     async def _keep_alive(self) -> None:
-        asked_s = self._context.clock.monotonic_s()
-        if asked_s - self._renewed_s > self.terms.record.ttl_s:
+        requested_s = self._context.clock.monotonic_s()
+        if requested_s - self._renewed_s > self.terms.record.ttl_s:
             # The client's own clock has already expired the session, even if kv still has the lease.
             raise limits.SessionGone("the session was not renewed in time")
         client = self._client
-        if client is not None and ((policy := client.policy) is None or policy is not self._checked_policy):
-            # A request in progress may have been authorized by earlier grants, and may still create its entry.
-            is_only_request = len(self._open_ids) == 1
-            await _require_grants_for_locks(self._kv, self.terms.version.lease, client)
-            self._checked_policy = policy if is_only_request else None
-        if await self._kv.renew(self.terms.version.lease) <= 0:
+        if client is not None:
+            policy = client.policy
+            is_checked = policy is not None and policy is self._checked_policy
+            if not is_checked:
+                # A request in progress may have been authorized by earlier grants, and may still create its entry.
+                is_only_request = len(self._in_flight_ids) == 1
+                await _require_grants_for_locks(self._kv, self.terms.version.lease, client)
+                self._checked_policy = policy if is_only_request else None
+        ttl_s = await self._kv.renew(self.terms.version.lease)
+        if ttl_s <= 0:
             raise limits.SessionGone("the session is over: its lease has ended")
-        self._renewed_s = max(self._renewed_s, asked_s)
+        self._renewed_s = max(self._renewed_s, requested_s)
 
     async def _close(self) -> None:
-        for own, _ in self._locks.drop_all_entries():
-            _log.debug("released by the end of the session", extra={"lock": own.name})
+        for entry, _ in self._locks.drop_all_entries():
+            _log.debug("released by the end of the session", extra={"lock": entry.name})
         await self._kv.revoke(self.terms.version.lease)
 
     # ---- losses
@@ -355,41 +362,43 @@ class Session:
         if self._is_over:
             return
         self._is_over = True
-        for own, hold in self._locks.drop_all_entries():
-            self._notify_lost(own, [hold.id], pb.LOSS_REASON_SESSION_EXPIRED, why)
+        for entry, hold in self._locks.drop_all_entries():
+            self._notify_lost(entry, [hold.id], pb.LOSS_REASON_SESSION_EXPIRED, why)
         self.on_error(StatusCode.NOT_FOUND, why, "")
         self.outbox.put(pb.SessionResponse(session_lost=pb.SessionLost(detail=why)))
         self.outbox.close()
 
-    def on_entry_removed(self, own: SessionEntry) -> None:
-        holds = self._locks.drop_lost_entry(own)
-        self._spawn(self._report_loss_with_cause(own, [hold.id for hold in holds]), "loss")
+    def on_entry_removed(self, entry: SessionEntry) -> None:
+        holds = self._locks.drop_lost_entry(entry)
+        self._spawn(self._report_loss_with_cause(entry, [hold.id for hold in holds]), "loss")
 
-    def _on_hold_timeout(self, own: SessionEntry) -> None:
-        holds = [hold.id for hold in self._locks.drop_lost_entry(own)]
-        self._notify_lost(own, holds, pb.LOSS_REASON_HELD_TOO_LONG, "the lock exceeded its maximum hold time")
+    def _on_hold_timeout(self, entry: SessionEntry) -> None:
+        holds = [hold.id for hold in self._locks.drop_lost_entry(entry)]
+        self._notify_lost(entry, holds, pb.LOSS_REASON_HELD_TOO_LONG, "the lock exceeded its maximum hold time")
 
-    async def _report_loss_with_cause(self, own: SessionEntry, holds: list[int]) -> None:
+    async def _report_loss_with_cause(self, entry: SessionEntry, holds: list[int]) -> None:
         """Notifies the client of a lost lock, with the cause if it can be found quickly."""
         reason = pb.LOSS_REASON_KEY_REMOVED
         detail = "another client removed the key"
         try:
             async with asyncio.timeout(LOSS_LOOKUP_TIMEOUT_S):
-                forced = await self._find_forced_release(own)
+                forced = await self._find_forced_release(entry)
                 if forced:
                     reason = pb.LOSS_REASON_FORCED
                     detail = forced
-                elif (await self._kv.time_to_live(self.terms.version.lease)).TTL < 0:
-                    self._notify_lost(own, holds, pb.LOSS_REASON_SESSION_EXPIRED, "the session's lease has ended")
-                    self._end_lost_session("the session's lease has ended")
-                    return
+                else:
+                    lease_status = await self._kv.time_to_live(self.terms.version.lease)
+                    if lease_status.TTL < 0:
+                        self._notify_lost(entry, holds, pb.LOSS_REASON_SESSION_EXPIRED, "the session's lease has ended")
+                        self._end_lost_session("the session's lease has ended")
+                        return
         except (TimeoutError, KvError):
             detail = "the key was removed; looking up the cause in kv failed"
-        self._notify_lost(own, holds, reason, detail)
+        self._notify_lost(entry, holds, reason, detail)
 
-    async def _find_forced_release(self, own: SessionEntry) -> str:
+    async def _find_forced_release(self, entry: SessionEntry) -> str:
         """Returns the operator and reason of the lock's forced release, or an empty string if there was none."""
-        found = await self._kv.range(
+        response = await self._kv.range(
             RangeRequest(
                 key=AUDIT,
                 range_end=prefix_end(AUDIT),
@@ -398,17 +407,19 @@ class Session:
                 limit=AUDIT_SEARCH_MAX,
             )
         )
-        for pair in found.kvs:
+        for pair in response.kvs:
             record = decode_record(pair.value, AuditRecord)
-            if record is not None and (record.name, record.token) == (own.name, own.create_revision):
+            if record is not None and (record.name, record.token) == (entry.name, entry.create_revision):
                 return f"{record.who}: {record.why}"
         return ""
 
-    def _notify_lost(self, own: SessionEntry, holds: list[int], reason: "pb.LossReason.ValueType", detail: str) -> None:
+    def _notify_lost(
+        self, entry: SessionEntry, holds: list[int], reason: "pb.LossReason.ValueType", detail: str
+    ) -> None:
         for hold_id in holds:
             self._context.counters.losses[_REASONS[reason]] += 1
-            self.on_error(StatusCode.ABORTED, f"the lock was lost: {detail}", own.name)
-            lost = pb.Lost(name=own.name, hold_id=hold_id, token=own.create_revision, reason=reason, detail=detail)
+            self.on_error(StatusCode.ABORTED, f"the lock was lost: {detail}", entry.name)
+            lost = pb.Lost(name=entry.name, hold_id=hold_id, token=entry.create_revision, reason=reason, detail=detail)
             self.outbox.put(pb.SessionResponse(lost=lost))
 
     def _spawn(self, work: Coroutine[object, object, None], name: str) -> None:

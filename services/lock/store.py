@@ -48,26 +48,30 @@ class QueueSnapshot(msgspec.Struct, frozen=True):
 async def read_lock_queue(kv: KvClient, name: str, *, with_modes: bool) -> QueueSnapshot:
     """Reads a lock's queue. Unless `with_modes`, every entry is treated as exclusive. Raises KvError."""
     lock = name.encode()
-    found = await collect_lock_queue_entries(kv.pages(queue_range_request(lock)), lock)
+    queue = await collect_lock_queue_entries(kv.pages(queue_range_request(lock)), lock)
     if not with_modes:
-        return QueueSnapshot([to_queue_entry(pair) for pair in found.oldest_first()], found.revision)
+        return QueueSnapshot([to_queue_entry(pair) for pair in queue.oldest_first()], queue.revision)
     entries: list[QueueEntry] = []
-    for run in found.runs:
+    for run in queue.runs:
         async for page in kv.pages(pb.RangeRequest(key=run[0].key, range_end=run[-1].key + b"\0")):
-            entries.extend(
-                to_queue_entry(pair) for pair in page.kvs if lock_name_of_entry(pair.key, pair.lease) == lock
-            )
-    return QueueSnapshot(sorted(entries, key=lambda entry: entry.create_revision), found.revision)
+            pairs = [pair for pair in page.kvs if lock_name_of_entry(pair.key, pair.lease) == lock]
+            entries.extend(map(to_queue_entry, pairs))
+    return QueueSnapshot(sorted(entries, key=lambda entry: entry.create_revision), queue.revision)
 
 
 async def read_leader(kv: KvClient, name: str) -> KeyValue | None:
     """Returns the oldest entry of a queue with its value, or None if the queue is empty. Raises KvError."""
     lock = name.encode()
-    while pairs := (await collect_lock_queue_entries(kv.pages(queue_range_request(lock)), lock)).oldest_first():
-        now = (await kv.range(pb.RangeRequest(key=pairs[0].key))).kvs
-        if now and now[0].create_revision == pairs[0].create_revision:
-            return now[0]
-    return None
+    while True:
+        queue = await collect_lock_queue_entries(kv.pages(queue_range_request(lock)), lock)
+        pairs = queue.oldest_first()
+        if not pairs:
+            return None
+        oldest = pairs[0]
+        current = _first_key_value(await kv.range(pb.RangeRequest(key=oldest.key)))
+        # Retry if the entry was deleted or recreated between the two reads.
+        if current is not None and current.create_revision == oldest.create_revision:
+            return current
 
 
 class EnqueueResult(msgspec.Struct, frozen=True):
@@ -117,12 +121,14 @@ class EntryStore:
         """Appends an entry to a lock's wait queue, or returns the existing entry with this key."""
         request = pb.TxnRequest.FromString(_encode_enqueue(name, key, version))
         request.success[0].request_put.value = value
-        response = (await self._kv.txn(request)).response
-        keys = response.responses[-1].response_range.count
+        result = await self._kv.txn(request)
+        response = result.response
+        key_count = response.responses[-1].response_range.count  # Both branches end with the count.
         if response.succeeded:
-            return EnqueueResult(_new_key_value(key, value, version.lease, response), keys)
-        _check_session_version(version, response.responses[1].response_range)
-        return EnqueueResult(response.responses[0].response_range.kvs[0], keys)
+            return EnqueueResult(_new_key_value(key, value, version.lease, response), key_count)
+        entry, session, _ = response.responses
+        _check_session_version(version, session.response_range)
+        return EnqueueResult(entry.response_range.kvs[0], key_count)
 
     async def enqueue_if_empty(
         self, name: str, key: bytes, version: SessionVersion, value: bytes
@@ -145,7 +151,7 @@ class EntryStore:
         )
         response = answer.response
         if response.succeeded:
-            return EnqueueResult(_new_key_value(key, value, version.lease, response), 1)
+            return EnqueueResult(_new_key_value(key, value, version.lease, response), keys=1)
         _check_session_version(version, response.responses[0].response_range)
         return None
 
@@ -158,7 +164,8 @@ class EntryStore:
 
     async def read_entries(self, name: str, *, with_modes: bool) -> list[QueueEntry]:
         """Returns a lock's entries, oldest first. Unless `with_modes`, every entry is treated as exclusive."""
-        return (await read_lock_queue(self._kv, name, with_modes=with_modes)).entries
+        snapshot = await read_lock_queue(self._kv, name, with_modes=with_modes)
+        return snapshot.entries
 
     async def compare_and_swap(
         self, key: bytes, lease: int, value: bytes, mod_revision: int
@@ -192,8 +199,10 @@ class EntryStore:
         holds = tuple(hold for hold in record.holds if hold != hold_id)
         if holds:
             value = encode_entry(msgspec.structs.replace(record, holds=holds))
-            return isinstance(await self.compare_and_swap(key, pair.lease, value, pair.mod_revision), CasSuccess)
-        return isinstance(await self.compare_and_delete(key, pair.mod_revision), CasSuccess)
+            result = await self.compare_and_swap(key, pair.lease, value, pair.mod_revision)
+        else:
+            result = await self.compare_and_delete(key, pair.mod_revision)
+        return isinstance(result, CasSuccess)
 
 
 @lru_cache(CACHED_TRANSACTIONS_MAX)

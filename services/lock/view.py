@@ -72,15 +72,19 @@ class LockQueueCache:
         """Whether the lock mode of every queue entry is known. If not, initially read entries count as exclusive."""
         self._listeners: dict[bytes, EntryListener] = {}
         self._waiting: set[bytes] = set()
+        """The keys of the listeners that have not been granted the lock."""
         self._observers: dict[ElectionObserver, tuple[bytes, int] | None] = {}
         """The key and revision of the last leader entry sent to each election observer; None if none was sent."""
         self._head: KeyValue | None = None
         """The most recently read first entry of the queue, with its value."""
         self._head_reader: asyncio.Task[None] | None = None
+        """The task that is reading the value of the first entry, or None."""
         self._revision = 0
         """The revision up to which the queue is current, or 0 before the initial read."""
         self._watch: Watch | None = None
+        """The kv watch, or None while the queue is not loaded."""
         self._reader: asyncio.Task[None] | None = None
+        """The task that is loading the queue and will then start the watch, or None."""
         self._idle_timer: asyncio.TimerHandle | None = None
 
     def is_loaded(self, *, with_modes: bool) -> bool:
@@ -147,8 +151,10 @@ class LockQueueCache:
                     self._drop_listener(listener)
             else:
                 self._queue.put(to_queue_entry(pair))
-                if self._observers and pair.key == next(iter(self._queue)).key:
-                    self._head = pair
+                if self._observers:
+                    first = next(iter(self._queue))
+                    if pair.key == first.key:
+                        self._head = pair
         self._revision = max(self._revision, revision)
         if removed or self._waiting:
             self._notify_granted()
@@ -182,18 +188,19 @@ class LockQueueCache:
         while True:
             with_modes = self._has_shared_mode_waiter()
             try:
-                found = await read_lock_queue(self._kv, self.name, with_modes=with_modes)
+                snapshot = await read_lock_queue(self._kv, self.name, with_modes=with_modes)
             except KvError as error:
                 _log.warning(
                     "failed to read a lock queue; retrying", extra={"lock": self.name, "reason": error.message}
                 )
                 await asyncio.sleep(REREAD_PAUSE_S)
                 continue
+            # Read again if a waiter that needs the modes arrived during the read.
             if with_modes or not self._has_shared_mode_waiter():
                 break
         self._reader = None
-        self._queue = LockQueue(found.entries)
-        self._revision = found.revision
+        self._queue = LockQueue(snapshot.entries)
+        self._revision = snapshot.revision
         self._has_modes = with_modes
         prefix = queue_prefix(self._lock)
         self._watch = self._kv.watch(prefix, prefix_end(prefix), self._revision + 1, self)
@@ -231,16 +238,18 @@ class LockQueueCache:
         if not self._observers or self._watch is None:
             return
         first = next(iter(self._queue), None)
+        head = self._head
         if first is None:
             self._head = None
-        elif self._head is None or self._head.create_revision != first.create_revision or self._head.key != first.key:
+        elif head is None or (head.key, head.create_revision) != (first.key, first.create_revision):
+            # The value of the new first entry is unknown. The reader notifies the observers when it has the value.
             if self._head_reader is None:
                 self._head_reader = asyncio.create_task(self._read_queue_head(first), name=f"head of {self.name}")
             return
-        now = (self._head.key, self._head.mod_revision) if self._head is not None else (b"", 0)
+        current = (self._head.key, self._head.mod_revision) if self._head is not None else (b"", 0)
         for observer, last_sent in tuple(self._observers.items()):
-            if last_sent != now:
-                self._observers[observer] = now
+            if last_sent != current:
+                self._observers[observer] = current
                 observer.on_leader_changed(self._head)
 
     async def _read_queue_head(self, first: QueueEntry) -> None:
@@ -248,7 +257,8 @@ class LockQueueCache:
         pairs: Sequence[KeyValue] = ()
         is_read = True
         try:
-            pairs = (await self._kv.range(RangeRequest(key=first.key))).kvs
+            response = await self._kv.range(RangeRequest(key=first.key))
+            pairs = response.kvs
         except KvError as error:
             _log.warning(
                 "failed to read an election leader; retrying", extra={"lock": self.name, "reason": error.message}
