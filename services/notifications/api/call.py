@@ -17,6 +17,7 @@ Result: TypeAlias = "list[tuple[str, Content]] | None"
 Action: TypeAlias = Callable[["Call"], Awaitable[Result]]
 
 PAGE_ITEMS_MAX = 100
+_ARN_ELEMENTS_MIN = 6
 
 
 class SnsRequest(AwsRequest):
@@ -44,24 +45,33 @@ class Parameters(NamedTuple):
         return self.get(name, str)
 
     def texts(self, name: str) -> list[str]:
-        return [Parameters({name: item}).text(name) for item in self.get(name, list)]
+        return [_checked(name, item, str) for item in self.get(name, list)]
 
     def mapping(self, name: str) -> dict[str, str]:
-        return {key: Parameters({name: item}).text(name) for key, item in self.get(name, dict).items()}
+        return {key: _checked(name, item, str) for key, item in self.get(name, dict).items()}
 
     def members(self, name: str) -> list["Parameters"]:
-        return [Parameters(Parameters({name: item}).get(name, dict)) for item in self.get(name, list)]
+        return [Parameters(_checked(name, item, dict)) for item in self.get(name, list)]
 
     def arn(self, name: str) -> list[str]:
         """Returns the elements of an ARN that follow the account."""
         if name not in self.values:
             raise invalid(f"{name} Reason: no value for required parameter")
         elements = self.text(name).split(":")
-        if len(elements) < 6:
-            raise invalid(f"{name} Reason: An ARN must have at least 6 elements, not {len(elements)}")
-        if elements[2] != "sns":
+        if len(elements) < _ARN_ELEMENTS_MIN:
+            raise invalid(f"{name} Reason: An ARN must have at least {_ARN_ELEMENTS_MIN} elements, not {len(elements)}")
+        _arn, _partition, service, _region, _account, *resource = elements
+        if service != "sns":
             raise invalid(name)
-        return elements[5:]
+        return resource
+
+
+def _checked(name: str, item: object, kind: type[T]) -> T:
+    """Returns an item of the list or map `name`, or an empty value. Raises ValueError if it has another type."""
+    value = item or kind()
+    if not isinstance(value, kind):
+        raise invalid(name)
+    return value
 
 
 class Call(NamedTuple):
@@ -93,7 +103,10 @@ class Call(NamedTuple):
         if (length := shortened_page_length(self.request, size, may_be_empty=not start)) is not None:
             size = length
         members: Content = [("member", render(key)) for key in remaining[:size]]
-        return [(name, members), *(("NextToken", key) for key in remaining[size : size + 1])]
+        result: list[tuple[str, Content]] = [(name, members)]
+        if size < len(remaining):
+            result.append(("NextToken", remaining[size]))
+        return result
 
 
 def attributes_result(attributes: Mapping[str, str | int], element: str = "Attributes") -> "list[tuple[str, Content]]":

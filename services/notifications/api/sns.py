@@ -32,6 +32,7 @@ _ACTIONS = sns_topics.ACTIONS | sns_subscriptions.ACTIONS | sns_publish.ACTIONS 
 _LINKS = ("ConfirmSubscription", "Unsubscribe", GET_CERTIFICATE)
 _TOPIC_PARAMETERS = ("TopicArn", "TargetArn", "ResourceArn", "SubscriptionArn", "Name")
 _match_topic = re.compile(r"(?:(?:[^:]*:){5})?([^:]{0,256})").match
+"""Captures the topic's name in an ARN or in a plain name."""
 _find_non_xml = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]").search
 _STATUSES = {
     "InvalidParameter": 400,
@@ -87,11 +88,12 @@ class SnsApi(AwsHandler[SnsRequest, Call]):
             if not name.endswith(("Message", "StringValue")) and _find_non_xml(value):
                 raise AwsError("InvalidParameter", "Invalid parameter: a value contains a control character")
         if self.protocol.pipeline.is_active and action not in sns_mobile.ACTIONS:
-            found = _match_topic(next((parameters[name] for name in _TOPIC_PARAMETERS if name in parameters), ""))
-            request.add_resource(found[1] if found else "")
-        request.decoded_bytes = len(request.http.body) + _LEVEL_BYTES * (
-            len(parameters) + "".join(parameters).count(".")
-        )
+            topic_reference = next((parameters[name] for name in _TOPIC_PARAMETERS if name in parameters), "")
+            match = _match_topic(topic_reference)
+            request.add_resource(match[1] if match else "")
+        # A name such as `Tags.member.1.Key` has one level more than it has periods.
+        levels = len(parameters) + "".join(parameters).count(".")
+        request.decoded_bytes = len(request.http.body) + _LEVEL_BYTES * levels
         return Call(request, Parameters(nest_parameters(parameters)), self._store)
 
     async def execute(self, request: SnsRequest, decoded: Call) -> Response:

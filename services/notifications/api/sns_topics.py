@@ -47,14 +47,14 @@ async def _create_topic(call: Call) -> Result:
     changes = call.input.mapping("Attributes")
     call.request.require("admin", name, TOPIC)
     is_fifo = changes.get("FifoTopic", "").lower() == "true"
-    if not _is_topic_name(name) or name.endswith(".fifo") != is_fifo:
+    has_fifo_suffix = name.endswith(".fifo")
+    if not _is_topic_name(name) or has_fifo_suffix != is_fifo:
         raise invalid("Topic Name")
     if policy := call.input.text("DataProtectionPolicy"):
         changes["DataProtectionPolicy"] = policy
     creator = call.request.principal.name if call.request.principal else ""
-    new = Topic(
-        name, signing_region(call.request.http), new_id(call.store.random), tags=_tags(call, {}), creator=creator
-    )
+    region = signing_region(call.request.http)
+    new = Topic(name, region, new_id(call.store.random), tags=_tags(call, {}), creator=creator)
     state = await call.store.shard.read()
     topic = state.topics.get(name, new)
     changed = replace(topic, attributes=settings.topic_attributes(topic, changes, is_creation=True))

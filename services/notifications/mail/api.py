@@ -33,6 +33,9 @@ PAGE_MESSAGES = 50
 LIST_CHUNK_BYTES = 64 << 10
 READ_COPIES = 3
 """The memory for reading a message, as a multiple of its size."""
+_USER_CHARACTERS_MAX = 256
+_ERROR_CHARACTERS_MAX = 500
+_NUMBER_DIGITS_MAX = 18
 SANDBOX_HEADERS = (
     (
         "content-security-policy",
@@ -60,7 +63,11 @@ class _Selection(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _ReservationTooSmall(Exception):
-    """A page repeats its inline images, and needs the number of further bytes in the argument."""
+    """A page repeats its inline images, and needs a larger memory reservation."""
+
+    def __init__(self, needed_bytes: int) -> None:
+        super().__init__(needed_bytes)
+        self.needed_bytes = needed_bytes
 
 
 class MailpitApi(RestDispatcher):
@@ -122,7 +129,7 @@ class MailpitApi(RestDispatcher):
 
     def _count_unread(self, mail_ids: Iterable[str]) -> int:
         entries = self._inbox.shard.state.entries
-        return sum(not entries[mail_id].is_read for mail_id in mail_ids if mail_id in entries)
+        return sum(1 for mail_id in mail_ids if mail_id in entries and not entries[mail_id].is_read)
 
     async def _list_tags(self, _: HttpRequest) -> Response:
         await self._inbox.shard.read()
@@ -136,7 +143,8 @@ class MailpitApi(RestDispatcher):
             "Messages": len(state.entries),
             "Unread": self._count_unread(state.entries),
         }
-        return _json({**versions, **counts, "Tags": dict(await self._tags()), "RuntimeStats": self._statistics()})
+        tags = await self._tags()
+        return _json({**versions, **counts, "Tags": dict(tags), "RuntimeStats": self._statistics()})
 
     def _summary(self, mail_id: str) -> dict[str, object]:
         """Returns Mailpit's `MessageSummary` of a message that exists."""
@@ -181,6 +189,7 @@ class MailpitApi(RestDispatcher):
             "tags": tags,
         }
         page = matches[start : start + limit] if limit else matches[start:]
+        # Leave the object open. `_list_chunks` appends the messages and closes it.
         chunk = bytearray(msgspec.json.encode(head).removesuffix(b"}") + b',"messages":[')
         return Response(200, self._list_chunks(chunk, page), "application/json")
 
@@ -221,16 +230,21 @@ class MailpitApi(RestDispatcher):
         basic = parse_basic(request.http.headers.get("authorization", ""))
         user = request.user
         if not user and basic:  # Without users, any name is accepted, as in SMTP.
-            user = basic[0][:256]
+            name, _ = basic
+            user = name[:_USER_CHARACTERS_MAX]
         try:
             message = _decode(request.http.body, Message)
-            return _json({"ID": await send(self._inbox, message, user)})
+            mail_id = await send(self._inbox, message, user)
+            return _json({"ID": mail_id})
         except (ValueError, *DECODE_ERRORS) as error:
-            return replace(_json({"Error": str(error)[:500].replace("RawContent", "Content")}), status=400)
+            # The error may name the field of SES to which `send` has translated an attachment's `Content`.
+            reason = str(error)[:_ERROR_CHARACTERS_MAX].replace("RawContent", "Content")
+            return replace(_json({"Error": reason}), status=400)
 
     async def _set_read(self, request: HttpRequest) -> Response:
         selection = _decode_selection(request.http.body)
-        await self._inbox.set_read(await self._select(request, selection), is_read=selection.read)
+        mail_ids = await self._select(request, selection)
+        await self._inbox.set_read(mail_ids, is_read=selection.read)
         return _OK
 
     async def _delete(self, request: HttpRequest) -> Response:
@@ -251,6 +265,7 @@ class MailpitApi(RestDispatcher):
         return self._read(request, name, view=view)
 
     async def _read(self, request: HttpRequest, name: str, part_id: str = "", *, view: str) -> Response:
+        """Responds with one view of a message. An empty `view` is the HTML if there is any, and otherwise the text."""
         query = _query(request)
         mail_id = name
         if name == "latest":
@@ -272,7 +287,8 @@ class MailpitApi(RestDispatcher):
 
         async def respond(image_bytes: int) -> Response:
             async with self._budget.reserve(READ_COPIES * entry.size + image_bytes):
-                if (raw := await self._inbox.content(mail_id)) is None:
+                raw = await self._inbox.content(mail_id)
+                if raw is None:
                     raise HttpError(404, "message not found")
                 if view != "raw":
                     return await self._render(mail_id, raw, view, part_id, image_bytes)
@@ -282,7 +298,7 @@ class MailpitApi(RestDispatcher):
         try:
             return await respond(0)
         except _ReservationTooSmall as error:
-            needed_bytes = error.args[0]
+            needed_bytes = error.needed_bytes
         return await respond(needed_bytes)  # Nested reservations could deadlock.
 
     async def _render(self, mail_id: str, raw: bytes, view: str, part_id: str, image_bytes: int) -> Response:
@@ -296,13 +312,16 @@ class MailpitApi(RestDispatcher):
         mail = await mime.Mail.parse(raw, self._inbox.turns)
         if view == "part":
             return await content.part_response(mail, part_id)
-        if view == "html" or (not view and await mail.body("text/html")):
+        if not view:
+            has_html = bool(await mail.body("text/html"))
+            view = "html" if has_html else "txt"
+        if view == "html":
             if not image_bytes:
                 needed_bytes = await content.embedded_size_max(mail)
                 if needed_bytes > (READ_COPIES - 1) * len(raw):
                     raise _ReservationTooSmall(needed_bytes)
             return await content.html_response(mail)
-        if view in ("txt", ""):
+        if view == "txt":
             text = await content.text_of(mail)
             return Response(200, text.encode())
         del fields["Read"], fields["Snippet"]
@@ -321,7 +340,7 @@ def _query(request: HttpRequest) -> dict[str, str]:
 
 def _number(query: Mapping[str, str], name: str, default: int) -> int:
     text = query.get(name, str(default))
-    if not text.isdecimal() or len(text) > 18:
+    if not text.isdecimal() or len(text) > _NUMBER_DIGITS_MAX:
         raise HttpError(400, f"{name} must be a non-negative integer")
     return int(text)
 

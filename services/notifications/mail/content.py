@@ -17,15 +17,19 @@ from services.notifications.mail.mime import Mail, Part
 EMBEDDED_BYTES_MAX = 8 << 20
 """The total size of the images that are embedded in the HTML view."""
 
+_DATE_CHARACTERS_MAX = 200
+_FILE_NAME_CHARACTERS_MAX = 255
 _URL_PREFIX_BYTES_MAX = 220
 _REFERENCE_LENGTH_MAX = 1000
 _MEDIA_TYPE = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
 _HTML_SLICE = re.compile(r".{1,16384}[^<]{0,16384}", re.DOTALL)
+"""A slice of HTML that is processed in one step. It ends before a tag if possible."""
 _CONTENT_ID = re.compile(
     r"""(?:(?<=[=(]["'])|(?<=[=(]\s["'])|(?<=[=(]))"""
     r"""(?:(?<=")cid:[^"<>]{1,500}|(?<=')cid:[^'<>]{1,500}|cid:[^"'\s<>)]{1,500})""",
     re.IGNORECASE | re.ASCII,
 )
+"""A `cid:` URL after `=` or `(`, as in an attribute or in CSS `url()`, in double, single or no quotes."""
 _CONNECTING_TAG = re.compile("<(?=link|i?frame)", re.IGNORECASE)
 """The elements to whose hosts a browser connects in advance, regardless of the content security policy."""
 _LIST_LINK = re.compile(r"<((?:mailto:|https?://)[^<>\s]+)>", re.IGNORECASE)
@@ -33,7 +37,11 @@ _LIST_LINK = re.compile(r"<((?:mailto:|https?://)[^<>\s]+)>", re.IGNORECASE)
 
 async def text_of(mail: Mail) -> str:
     """Returns the plain text of a message, or else the text of its HTML."""
-    return await mail.body("text/plain") or await mail.html_as_text(await mail.body("text/html"))
+    text = await mail.body("text/plain")
+    if text:
+        return text
+    html = await mail.body("text/html")
+    return await mail.html_as_text(html)
 
 
 async def details_of(mail: Mail) -> dict[str, object]:
@@ -55,7 +63,7 @@ async def details_of(mail: Mail) -> dict[str, object]:
     if mail.is_truncated:
         fields["Truncated"] = True
     try:
-        date = parsedate_to_datetime(mail.header.get("date")[:200])
+        date = parsedate_to_datetime(mail.header.get("date")[:_DATE_CHARACTERS_MAX])
     except (ValueError, OverflowError, IndexError):
         return fields
     return fields | {"Date": date.replace(tzinfo=date.tzinfo or UTC)}
@@ -100,18 +108,20 @@ async def part_response(mail: Mail, part_id: str) -> Response:
     if part is None:
         raise HttpError(404, "the message has no such part")
     name = part.file_name or part.content_id
-    disposition = f'attachment; filename="{quote(name[:255], safe="")}"'
-    return Response(200, await _decode_part(mail, part), _media_type(part), (("content-disposition", disposition),))
+    quoted_name = quote(name[:_FILE_NAME_CHARACTERS_MAX], safe="")
+    headers = (("content-disposition", f'attachment; filename="{quoted_name}"'),)
+    content = await _decode_part(mail, part)
+    return Response(200, content, _media_type(part), headers)
 
 
 def _reference_finder(mail: Mail) -> Callable[[str], tuple[Part | None, str]]:
     """Returns a function that gives the embedded part of a `cid:` reference, and the text that follows its name."""
     parts = dict[str, Part]()
-    left = EMBEDDED_BYTES_MAX
+    remaining_bytes = EMBEDDED_BYTES_MAX
     for part in mail.parts:
         size = part.end - part.start
-        if part.content_id and size <= left:
-            left -= size
+        if part.content_id and size <= remaining_bytes:
+            remaining_bytes -= size
             parts[part.content_id] = part
     lowercase = {name.lower(): part for name, part in parts.items() if len(name) <= _REFERENCE_LENGTH_MAX}
 
@@ -129,9 +139,13 @@ def _reference_finder(mail: Mail) -> Callable[[str], tuple[Part | None, str]]:
 
 
 async def _html_slices(mail: Mail, html: str) -> AsyncIterator[str]:
-    for piece in _HTML_SLICE.finditer(html):
-        yield _CONNECTING_TAG.sub("<x-", piece[0])
-        await mail.pace(len(piece[0]) // 8 + 2 * (piece[0].count("%") + piece[0].count(":")))
+    """Yields HTML in slices, with each `_CONNECTING_TAG` renamed to an unknown element."""
+    for match in _HTML_SLICE.finditer(html):
+        piece = match[0]
+        yield _CONNECTING_TAG.sub("<x-", piece)
+        # Each colon may belong to a `cid:` reference, and each percent sign to an escape in one.
+        costly_characters = piece.count("%") + piece.count(":")
+        await mail.pace(len(piece) // 8 + 2 * costly_characters)
 
 
 async def embedded_size_max(mail: Mail) -> int:
@@ -140,7 +154,8 @@ async def embedded_size_max(mail: Mail) -> int:
         return 0
     find = _reference_finder(mail)
     size = 0
-    async for piece in _html_slices(mail, await mail.body("text/html")):
+    html = await mail.body("text/html")
+    async for piece in _html_slices(mail, html):
         for reference in _CONTENT_ID.findall(piece):
             part, _ = find(reference)
             if part is not None:
@@ -151,11 +166,12 @@ async def embedded_size_max(mail: Mail) -> int:
 
 async def html_response(mail: Mail) -> Response:
     """Returns the HTML with its inline images as data URLs, which need no credentials. Raises HttpError."""
-    if not (html := await mail.body("text/html")):
+    html = await mail.body("text/html")
+    if not html:
         raise HttpError(404, "the message has no HTML part")
     find = _reference_finder(mail)
     urls = dict[int, bytes]()
-    left = 2 * EMBEDDED_BYTES_MAX
+    remaining_bytes = 2 * EMBEDDED_BYTES_MAX
     page = BytesIO()
     async for piece in _html_slices(mail, html):
         written = 0
@@ -167,8 +183,8 @@ async def html_response(mail: Mail) -> Response:
                 data = b64encode(await _decode_part(mail, part))
                 urls[id(part)] = b"data:%b;base64,%b" % (_media_type(part).encode(), data)
             url = urls[id(part)]
-            left -= len(url)
-            if left >= 0:
+            remaining_bytes -= len(url)
+            if remaining_bytes >= 0:
                 page.writelines((piece[written : reference.start()].encode(), url, rest.encode()))
                 written = reference.end()
                 await mail.pace(len(url) // 1024)

@@ -126,10 +126,14 @@ def decode_words(value: str) -> str:
             pieces = decode_header(words[0])
         except HeaderParseError:
             return words[0]
-        return "".join(data if isinstance(data, str) else decode_text(data, name or "") for data, name in pieces)
+        texts = []
+        for data, charset in pieces:
+            texts.append(data if isinstance(data, str) else decode_text(data, charset or ""))
+        return "".join(texts)
 
-    beyond = next(islice(_ENCODED_WORD.finditer(value), ENCODED_WORDS_MAX, None), None)
-    end = beyond.start() if beyond else len(value)
+    excess_words = islice(_ENCODED_WORD.finditer(value), ENCODED_WORDS_MAX, None)
+    first_excess_word = next(excess_words, None)
+    end = first_excess_word.start() if first_excess_word else len(value)
     return _ENCODED_WORDS.sub(decode, value[:end]) + value[end:]
 
 
@@ -191,7 +195,9 @@ class Header:
         """Whether it ends with an empty line or the message, rather than at a limit or a malformed line."""
         self.fields: dict[str, list[str]] = {}
         """The unfolded values by lowercase name."""
-        pieces = _FIELD.split(decode_text(match[1].replace(b"\r", b"")))
+        lines = decode_text(match[1].replace(b"\r", b""))
+        # The result is the text before the first field, followed by alternating names and values.
+        pieces = _FIELD.split(lines)
         for name, value in zip(pieces[1::2], pieces[2::2], strict=True):
             unfolded = " ".join(map(str.strip, value.split("\n")))
             self.fields.setdefault(name.lower(), []).append(unfolded.strip())
@@ -203,7 +209,9 @@ class Header:
         self.disposition = self._message.get_content_disposition()
 
     def get(self, name: str) -> str:
-        return self.fields.get(name, [""])[0][:FIELD_CHARS_MAX]
+        """Returns the first value of a field within the length limit, or an empty string."""
+        values = self.fields.get(name, [""])
+        return values[0][:FIELD_CHARS_MAX]
 
     def parameter(self, name: str, field: str = "content-type") -> str:
         try:

@@ -31,6 +31,7 @@ CLEAN_UP_INTERVAL_S = 30.0
 """The time without progress after which an upload is aborted. It exceeds the timeout of a proposal."""
 NOTIFICATION_SENDER = "no-reply@sns.amazonaws.com"
 
+_UPLOAD_ID_BYTES = 12
 _MAIL_ID = re.compile(r"(?!latest\Z)[A-Za-z0-9_-]{1,100}")
 
 
@@ -79,20 +80,23 @@ class Inbox:
             raise MessageTooLarge(f"the message has {len(raw)} bytes, and the limit is {MESSAGE_BYTES_MAX}")
         if reason := self.reject_reason():
             raise DiskFull(reason)
-        upload = self.random.bytes(12)
+        upload = self.random.bytes(_UPLOAD_ID_BYTES)
         mail_id = message_id or upload.hex()
         if not _MAIL_ID.fullmatch(mail_id):
             mail_id = hashlib.sha256(mail_id.encode(errors="replace")).hexdigest()[:24]
         mail = await Mail.parse(raw, self.turns)
-        derived = await mail.summarize(sender, recipients, user, int(self.clock.wall_s() * 1000))
-        last = max(len(raw) - 1, 0) // CHUNK_BYTES
+        created_ms = int(self.clock.wall_s() * 1000)
+        summary, search_text, tags = await mail.summarize(sender, recipients, user, created_ms)
+        last_number = max(len(raw) - 1, 0) // CHUNK_BYTES
         try:
-            for number in range(last):
-                await self.shard.propose(
-                    PutChunk(upload, number, raw[number * CHUNK_BYTES : (number + 1) * CHUNK_BYTES])
-                )
-            rest = raw[last * CHUNK_BYTES :]
-            await self.shard.propose(AddMessage(mail_id, upload, last, rest, len(raw), *derived, *self._limits))
+            for number in range(last_number):
+                start = number * CHUNK_BYTES
+                await self.shard.propose(PutChunk(upload, number, raw[start : start + CHUNK_BYTES]))
+            last_chunk = raw[last_number * CHUNK_BYTES :]
+            command = AddMessage(
+                mail_id, upload, last_number, last_chunk, len(raw), summary, search_text, tags, *self._limits
+            )
+            await self.shard.propose(command)
         except CommandRefused as refused:
             raise Overloaded(refused.message) from None
         return mail_id
@@ -103,8 +107,10 @@ class Inbox:
         It is stored once for each pair of `message_id` and `recipient`.
         """
         recipient = "".join(recipient.split())
-        if not (subject.isascii() and subject.isprintable()) or "=?" in subject:
-            subject = f"=?utf-8?b?{b64encode(subject.encode(errors='replace')).decode()}?="
+        is_plain = subject.isascii() and subject.isprintable() and "=?" not in subject
+        if not is_plain:  # Send it as an encoded word of RFC 2047.
+            encoded = b64encode(subject.encode(errors="replace")).decode()
+            subject = f"=?utf-8?b?{encoded}?="
         lines = [f"From: {NOTIFICATION_SENDER}", f"To: {recipient}", f"Subject: {subject}", "MIME-Version: 1.0"]
         if "@" not in recipient:
             lines.append("X-Tags: sms")
@@ -120,7 +126,7 @@ class Inbox:
         mail_ids = [*reversed(self.shard.state.entries)]
         if not terms:
             return mail_ids
-        found = []
+        matches = []
         for mail_id in mail_ids:
             for term in terms:
                 if (entry := self.shard.state.entries.get(mail_id)) is None:
@@ -131,8 +137,8 @@ class Inbox:
                 if not is_match:
                     break
             else:
-                found.append(mail_id)
-        return found
+                matches.append(mail_id)
+        return matches
 
     async def content(self, mail_id: str) -> bytes | None:
         """Returns a message as it was received, or None if the local replica does not have it."""
@@ -160,9 +166,10 @@ class Inbox:
     async def clean_up(self) -> None:
         """Aborts the uploads of senders that have failed, and completes large evictions. The leader runs it forever."""
         while True:
-            before = dict(self.shard.state.uploads)
+            earlier_chunk_counts = dict(self.shard.state.uploads)
             await asyncio.sleep(CLEAN_UP_INTERVAL_S)
-            stalled = [upload for upload, count in self.shard.state.uploads.items() if before.get(upload) == count]
+            chunk_counts = self.shard.state.uploads
+            stalled = [upload for upload, count in chunk_counts.items() if earlier_chunk_counts.get(upload) == count]
             with suppress(ReplicaError):
                 while stalled or self.shard.state.exceeds(*self._limits):
                     await self.shard.propose(CleanUp(stalled[:MESSAGES_PER_COMMAND_MAX], *self._limits))

@@ -42,6 +42,9 @@ AUTH_BYTES_MAX = 12_288
 IDLE_S_MAX = 300.0
 """The time from the start of one command to the next, including the transfer of a message."""
 
+_END_OF_DATA = b"\r\n.\r\n"
+_TAIL_BYTES = len(_END_OF_DATA)
+_LOGIN_BYTES_MAX = 256
 _IGNORED_PARAMETERS = ("AUTH=", "RET=", "ENVID=", "NOTIFY=", "ORCPT=")
 """The parameters of RFC 4954, section 5, and of delivery status notifications, which some clients always send."""
 _STUFFED_PERIOD = re.compile(rb"\.(?:(?<=\r\n\.)|(?<=[^\r]\n\.\.))")
@@ -92,12 +95,17 @@ class SmtpSession(SMTP):
         )
         self._port = port
         self._request: ClientRequest | None = None
+        """The request of the command in progress, or None between commands."""
         self._reply = ""
         """The last reply to the current command."""
         self._close_reason = ""
+        """The reason for closing the connection once it is idle; empty unless that was requested."""
         self._finishes_transaction = False
+        """Whether the requested close waits for the end of the mail transaction in progress."""
         self._held_bytes = 0
+        """The bytes of message data that are charged to the memory budget."""
         self._has_eof = False
+        """Whether the client has half-closed a connection without TLS."""
         self._smtp_methods = {name: self._as_request(name, method) for name, method in self._smtp_methods.items()}
 
     # The connection
@@ -110,7 +118,7 @@ class SmtpSession(SMTP):
 
     def eof_received(self) -> bool | None:
         """Keeps executing the commands that a client has sent before a half-close."""
-        if self._original_transport is not None:
+        if self._original_transport is not None:  # The library sets it when TLS starts.
             return super().eof_received()
         self._has_eof = True
         return asyncio.StreamReaderProtocol.eof_received(self)
@@ -287,25 +295,28 @@ class SmtpSession(SMTP):
     async def _log_in(self, exchange: Awaitable[AuthResult]) -> AuthResult:
         """Verifies the credentials of an exchange. The library stores the result's data in its session."""
         try:
-            credentials = (await exchange).auth_data
+            result = await exchange
+            credentials = result.auth_data
             request = self._request
         except ValueError:
             return AuthResult(success=False, handled=False, message="500 5.5.6 Authentication line is too long")
         if credentials is None or request is None:
             return AuthResult(success=False)
         if (authenticator := self._port.pipeline.authenticator) is not None:
+            basic_credentials = b64encode(b":".join(credentials)).decode()
             try:
-                await authenticator.identify(request, f"Basic {b64encode(b':'.join(credentials)).decode()}", "")
+                await authenticator.identify(request, f"Basic {basic_credentials}", "")
             except AccessDenied as denial:
                 message = "454 4.7.0 Too many logins" if denial.reason is DenialReason.THROTTLED else None
                 return AuthResult(success=False, handled=False, message=message)
-        name = credentials.login[:256].decode(errors="replace")
+        name = credentials.login[:_LOGIN_BYTES_MAX].decode(errors="replace")
         return AuthResult(success=True, auth_data=_Login(name, request.principal))
 
     # Mail transactions
 
     def _getaddr(self, arg: str) -> tuple[str | None, str | None]:
-        return parse_path(arg[:COMMAND_BYTES_MAX].encode(errors="replace").decode()) or (None, None)
+        path = arg[:COMMAND_BYTES_MAX].encode(errors="replace").decode()
+        return parse_path(path) or (None, None)
 
     def _getparams(self, params: Sequence[str]) -> dict[str, str | bool] | None:
         params = [parameter for parameter in params if not parameter.startswith(_IGNORED_PARAMETERS)]
@@ -365,7 +376,7 @@ class SmtpSession(SMTP):
         tail = b"\r\n"
         rejection = ""
         yielder = CooperativeYielder()
-        while tail != b"\r\n.\r\n":
+        while tail != _END_OF_DATA:
             try:
                 piece = await self._reader.readuntil(b".\r\n")
             except asyncio.LimitOverrunError as overrun:
@@ -373,17 +384,18 @@ class SmtpSession(SMTP):
             if not rejection:
                 # The tail shows whether the piece starts a line. It has already been written.
                 written = len(_STUFFED_PERIOD.sub(b"", tail))
-                content.write(_STUFFED_PERIOD.sub(b"", tail + piece)[written:])
+                unstuffed = _STUFFED_PERIOD.sub(b"", tail + piece)
+                content.write(unstuffed[written:])
                 self._hold(content.tell())
                 rejection = self._size_rejection()
                 if rejection:
                     content.close()
                     self._hold(0)
-            tail = (tail + piece[-5:])[-5:]
+            tail = (tail + piece[-_TAIL_BYTES:])[-_TAIL_BYTES:]
             await yielder.record_work(10 + len(piece) // 50)
         if rejection:
             return rejection
-        content.truncate(content.tell() - 2)
+        content.truncate(content.tell() - 2)  # Remove the CRLF of the final line. Unstuffing has removed its period.
         return content.getvalue()
 
     def _size_rejection(self) -> str:

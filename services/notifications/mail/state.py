@@ -28,6 +28,8 @@ SUMMARY = b"s"
 TEXT = b"t"
 CHUNK = b"c"
 UPLOAD = b"u"
+_UPLOADS_END = b"v"
+"""The first key after those with the prefix UPLOAD. An upload's ID is binary, so it can start with 0xff."""
 EVICTED = b"x"
 MESSAGES_PER_COMMAND_MAX = 500
 
@@ -90,11 +92,17 @@ class InboxState(RecordState):
 
     def __init__(self, engine: RecordEngine) -> None:
         super().__init__(engine)
-        stored = [(key[1:].decode(), decode_record(value, Entry)) for key, value in self.scan(ENTRY, ENTRY + b"\xff")]
-        self.entries = dict(sorted(stored, key=lambda pair: pair[1].sequence))
+        stored = {}
+        for key, value in self.scan(ENTRY, ENTRY + b"\xff"):
+            stored[key.removeprefix(ENTRY).decode()] = decode_record(value, Entry)
+        oldest_first = sorted(stored, key=lambda mail_id: stored[mail_id].sequence)
+        self.entries = {mail_id: stored[mail_id] for mail_id in oldest_first}
         """The entries by ID, oldest first."""
         self.size = sum(entry.size for entry in self.entries.values())
-        self.uploads = {key[1:]: decode_record(value, int) for key, value in self.scan(UPLOAD, b"v")}
+        self.uploads: dict[bytes, int] = {}
+        """The number of chunks of each unfinished upload."""
+        for key, value in self.scan(UPLOAD, _UPLOADS_END):
+            self.uploads[key.removeprefix(UPLOAD)] = decode_record(value, int)
 
     def summary(self, mail_id: str) -> Summary:
         return decode_record(self.get(SUMMARY + mail_id.encode()), Summary)
