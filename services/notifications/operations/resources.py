@@ -20,7 +20,7 @@ from services.notifications.sns.records import Subscription, Topic
 
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9_-]{1,256}|[A-Za-z0-9_-]{1,251}\.fifo")
 _ARN = re.compile(rb"Arn>(arn:[^<>]{1,512})<")
-_DIFFERENT = "already exists with different attributes"
+_ATTRIBUTES_DIFFER = "already exists with different attributes"
 
 
 def validate(resource: Resource) -> None:
@@ -28,25 +28,27 @@ def validate(resource: Resource) -> None:
     assert isinstance(resource, SnsTopic)
     if not _TOPIC_NAME.fullmatch(resource.name):
         raise ValueError("a topic name has 1 to 256 letters, digits, hyphens or underscores, and may end with .fifo")
-    topic = Topic(resource.name, "", "")
+    topic = Topic(resource.name, region="", id="")
     attributes = _topic_attributes(resource)
-    if topic.is_fifo != (attributes.get("FifoTopic", "").lower() == "true"):
+    has_fifo_attribute = attributes.get("FifoTopic", "").lower() == "true"
+    if topic.is_fifo != has_fifo_attribute:
         raise ValueError("FifoTopic is true if and only if the name ends with .fifo")
     if len(resource.subscriptions) > TOPIC_SUBSCRIPTIONS_MAX:
         raise ValueError(f"a topic has at most {TOPIC_SUBSCRIPTIONS_MAX} subscriptions")
-    subject = ""
+    error_prefix = ""
     try:
         settings.topic_attributes(topic, attributes, is_creation=True)
         for subscription in resource.queue_subscriptions:
-            subject = f"the subscription of {subscription.queue}: "
+            error_prefix = f"the subscription of {subscription.queue}: "
             if subscription.queue.endswith(".fifo") and not topic.is_fifo:
                 raise ValueError("a FIFO queue needs a FIFO topic")
-            record = Subscription("", topic.arn, "sqs", _queue_arn(topic.arn, subscription), "", "")
+            queue_arn = _queue_arn(topic.arn, subscription)
+            record = Subscription(id="", topic_arn=topic.arn, protocol="sqs", endpoint=queue_arn, token="", base_url="")
             for name, value in _texts(subscription.attributes).items():
                 _require_known_attribute(record, name, value)
             settings.subscription_attributes(record, _texts(subscription.attributes), is_creation=True)
     except ValueError as error:
-        raise ValueError(subject + str(error).removeprefix("Invalid parameter: Attributes Reason: ")) from error
+        raise ValueError(error_prefix + str(error).removeprefix("Invalid parameter: Attributes Reason: ")) from error
 
 
 def _require_known_attribute(record: Subscription, name: str, value: str) -> None:
@@ -62,20 +64,25 @@ def _require_known_attribute(record: Subscription, name: str, value: str) -> Non
 async def connect(directory: ClusterDirectory, variables: Mapping[str, str]) -> AsyncIterator[Create]:
     """Yields the function that creates a topic."""
     with closing(create_http_client(variables, EventLoopNet())) as http:
-        own_port = {**variables, "AWS_ENDPOINT_URL": variables["AWS_ENDPOINT_URL_SNS"]}
-        yield partial(_create, s3_client(own_port, http, SystemClock()))
+        sns_variables = {**variables, "AWS_ENDPOINT_URL": variables["AWS_ENDPOINT_URL_SNS"]}
+        yield partial(_create, s3_client(sns_variables, http, SystemClock()))
 
 
 def _texts(table: Mapping[str, object]) -> dict[str, str]:
+    """Returns a table's values as attribute values. A value that is not a string is encoded as JSON."""
     return {name: value if isinstance(value, str) else json.dumps(value, default=str) for name, value in table.items()}
 
 
 def _topic_attributes(topic: SnsTopic) -> dict[str, str]:
-    return ({"FifoTopic": "true"} if topic.name.endswith(".fifo") else {}) | _texts(topic.attributes)
+    defaults = {"FifoTopic": "true"} if topic.name.endswith(".fifo") else {}
+    return defaults | _texts(topic.attributes)
 
 
 def _queue_arn(topic_arn: str, subscription: QueueSubscription) -> str:
-    return f"{topic_arn.rpartition(':')[0].replace(':sns:', ':sqs:')}:{subscription.queue}"
+    """Returns the ARN of the subscribed queue, in the topic's region and account."""
+    topic_prefix, _, _ = topic_arn.rpartition(":")
+    queue_prefix = topic_prefix.replace(":sns:", ":sqs:")
+    return f"{queue_prefix}:{subscription.queue}"
 
 
 async def _create(client: S3Client, topic: Resource) -> None:
@@ -91,8 +98,8 @@ async def _create(client: S3Client, topic: Resource) -> None:
 async def _create_topic(client: S3Client, topic: SnsTopic) -> str:
     """Returns the topic's ARN. An existing topic keeps its region."""
     attributes = _topic_attributes(topic)
-    fixed = {"FifoTopic": attributes.pop("FifoTopic", "false")}
-    arn = await _call(client, "CreateTopic", fixed, Name=topic.name)
+    immutable = {"FifoTopic": attributes.pop("FifoTopic", "false")}
+    arn = await _call(client, "CreateTopic", immutable, Name=topic.name)
     for name, value in attributes.items():
         await _call(client, "SetTopicAttributes", {}, TopicArn=arn, AttributeName=name, AttributeValue=value)
     return arn
@@ -105,12 +112,13 @@ async def _subscribe(client: S3Client, topic_arn: str, subscription: QueueSubscr
         # One request, so that a new subscription never receives a message without its filter.
         await _call(client, "Subscribe", attributes, **identity)
     except S3Failure as failure:
-        if _DIFFERENT not in str(failure):
+        if _ATTRIBUTES_DIFFER not in str(failure):
             raise
         arn = await _call(client, "Subscribe", {}, **identity)
         # A nested policy is valid only while the scope is the message body.
-        first = "FilterPolicyScope" if attributes.get("FilterPolicyScope") == "MessageBody" else "FilterPolicy"
-        for name in sorted(attributes, key=lambda key: key != first):
+        filters_body = attributes.get("FilterPolicyScope") == "MessageBody"
+        set_first = "FilterPolicyScope" if filters_body else "FilterPolicy"
+        for name in sorted(attributes, key=lambda key: key != set_first):
             change = {"AttributeName": name, "AttributeValue": attributes[name]}
             await _call(client, "SetSubscriptionAttributes", {}, SubscriptionArn=arn, **change)
 
@@ -121,5 +129,6 @@ async def _call(client: S3Client, action: str, attributes: Mapping[str, str], /,
         parameters |= {f"Attributes.entry.{number}.key": name, f"Attributes.entry.{number}.value": value}
     body = urlencode({"Action": action, "Version": "2010-03-31", **parameters}).encode()
     headers = {"content-type": "application/x-www-form-urlencoded", "x-amz-content-sha256": sha256(body).hexdigest()}
-    found = _ARN.search((await client("POST", headers=headers, body=body, service="sns")).body)
-    return found[1].decode() if found else ""
+    response = await client("POST", headers=headers, body=body, service="sns")
+    match = _ARN.search(response.body)
+    return match[1].decode() if match else ""

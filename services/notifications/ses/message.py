@@ -20,7 +20,7 @@ LINE_CHARACTERS_MAX = 998
 """The limit of RFC 5322."""
 COMPOSED_HEADER_BYTES_MAX = 120 << 10
 COMPOSED_HEADER_LINES_MAX = 1900
-"""They leave room for the fields of the content within the header that the inbox reads."""
+"""Both limits leave room for the content's fields within the header size that the inbox reads."""
 RAW_HEADER_BYTES_MAX = 64 << 10
 RAW_ADDRESS_CHARACTERS_MAX = 8 << 10
 PLACEHOLDERS_MAX = 5000
@@ -72,7 +72,8 @@ def parse_address(text: str) -> tuple[str, str]:
 
 def _has_another_address(name: str) -> bool:
     """Returns whether a display name has an `@` and then a separator outside its quoted strings, as a list does."""
-    outside_quotes = "".join(name.replace('\\"', "").split('"')[::2])
+    segments = name.replace('\\"', "").split('"')
+    outside_quotes = "".join(segments[::2])  # Unquoted and quoted segments alternate.
     after_at_sign = outside_quotes.partition("@")[2]
     return any(separator in after_at_sign for separator in ",;>")
 
@@ -84,7 +85,8 @@ def _illegal_address(text: str) -> ValueError:
 def _recipients(addresses: list[str]) -> list[str]:
     if not 1 <= len(addresses) <= RECIPIENTS_MAX:
         raise ValueError(f"A message must have 1 to {RECIPIENTS_MAX} recipients.")
-    return list(dict.fromkeys(parse_address(text)[1] for text in addresses))
+    parsed = map(parse_address, addresses)
+    return list(dict.fromkeys(address for _, address in parsed))
 
 
 def raw_mail(raw: bytes, source: str, destinations: list[str], message_id: str) -> Mail:
@@ -94,7 +96,8 @@ def raw_mail(raw: bytes, source: str, destinations: list[str], message_id: str) 
     header = Header(raw, 0, min(len(raw), RAW_HEADER_BYTES_MAX))
 
     def addresses(*names: str, is_strict: bool = False) -> list[str]:
-        if sum(len(value) for name in names for value in header.fields.get(name, ())) > RAW_ADDRESS_CHARACTERS_MAX:
+        characters = sum(len(value) for name in names for value in header.fields.get(name, ()))
+        if characters > RAW_ADDRESS_CHARACTERS_MAX:
             raise ValueError(f"The addresses in the headers exceed {RAW_ADDRESS_CHARACTERS_MAX} characters.")
         mailboxes = []
         for name in names:
@@ -107,7 +110,8 @@ def raw_mail(raw: bytes, source: str, destinations: list[str], message_id: str) 
     if not (destinations or header.is_complete):
         raise ValueError(f"Illegal header at byte {header.end}: the line is malformed, or the header is too long.")
     recipients = _recipients(destinations or addresses("to", "cc", "bcc", is_strict=True))
-    return Mail(raw, parse_address(senders[0])[1], recipients, message_id)
+    _, sender = parse_address(senders[0])
+    return Mail(raw, sender, recipients, message_id)
 
 
 async def compose(
@@ -144,7 +148,7 @@ async def compose(
             f"The encoded headers exceed {COMPOSED_HEADER_BYTES_MAX} bytes or {COMPOSED_HEADER_LINES_MAX} lines."
         )
     # All validation precedes the encoding, because a bulk request does not count the size of a failed entry.
-    sender = parse_address(origin.return_path or origin.source)[1]
+    _, sender = parse_address(origin.return_path or origin.source)
     body = await _compose_body(content, message_id)
     return Mail(b"".join([head, *body]), sender, recipients, message_id)
 
@@ -205,8 +209,9 @@ def _attachment_headers(attachment: Attachment) -> str:
     name = attachment.file_name
     is_plain = name.isascii() and name.isprintable()
     parameter = f'filename="{quote(name)}"' if is_plain else f"filename*={encode_rfc2231(name, 'UTF-8')}"
-    guessed = _CONTENT_TYPES.get("." + name.rpartition(".")[2].lower(), "application/octet-stream")
-    headers = _header("Content-Type", attachment.content_type or guessed)
+    extension = name.rpartition(".")[2].lower()
+    guessed_type = _CONTENT_TYPES.get(f".{extension}", "application/octet-stream")
+    headers = _header("Content-Type", attachment.content_type or guessed_type)
     if attachment.content_id:
         headers += _header("Content-ID", f"<{attachment.content_id.strip('<>')}>")
     if attachment.content_description:
@@ -218,7 +223,8 @@ async def _part(headers: str, content: bytes) -> list[bytes]:
     chunks = [f"{headers}Content-Transfer-Encoding: base64\r\n\r\n".encode()]
     for start in range(0, len(content) + 1, _SLICE_BYTES):
         await asyncio.sleep(0)
-        chunks.append(encodebytes(content[start : start + _SLICE_BYTES]).replace(b"\n", b"\r\n"))
+        encoded = encodebytes(content[start : start + _SLICE_BYTES])
+        chunks.append(encoded.replace(b"\n", b"\r\n"))
     return chunks
 
 
@@ -252,8 +258,9 @@ async def _substitute(text: str, data: dict[str, Any]) -> str:
     await asyncio.sleep(0)
     if text.count("{{") > PLACEHOLDERS_MAX:
         raise ValueError(f"A part of a template has at most {PLACEHOLDERS_MAX} placeholders.")
-    pieces = _PLACEHOLDER.split(text)
-    scalars: dict[int, str] = {}  # By identity. Converting a long integer takes quadratic time.
+    pieces = _PLACEHOLDER.split(text)  # The odd indexes hold the placeholders.
+    # The text of each scalar is cached by identity, because converting a long integer takes quadratic time.
+    scalars: dict[int, str] = {}
     for index in range(1, len(pieces), 2):
         value = _look_up(pieces[index], data)
         if isinstance(value, str):

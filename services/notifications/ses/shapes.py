@@ -19,6 +19,9 @@ V2_PREFIX = "/v2/email/"
 JSON_STRINGS_MAX = 20_000
 _SLICE_BYTES = 32 << 10
 _NAME_BYTES_MAX = 200
+# The approximate CPU time of unquoting a slice. Each escape sequence adds one microsecond.
+_SLICE_COST_US = 20
+_UNQUOTED_BYTES_PER_US = 128
 _is_ignored = re.compile(
     rb"Action|Version|(?:Source|From|ReturnPath)Arn|ConfigurationSetName|Tags\..*|X-Amz-.*"
     rb"|AWSAccessKeyId|Timestamp|Expires|Signature(?:Method|Version)?|SecurityToken"
@@ -187,7 +190,8 @@ class CreateIdentity(Shape):
 async def decode_json(http: Request, shape: type[T]) -> T:
     """Returns the input of a request of version 2. Raises ValueError or msgspec.DecodeError."""
     # Every list item contains a string, so this limits the number of objects before they are allocated.
-    if http.body.count(b'"') - http.body.count(b'\\"') > 2 * JSON_STRINGS_MAX:
+    quotes = http.body.count(b'"') - http.body.count(b'\\"')
+    if quotes > 2 * JSON_STRINGS_MAX:
         raise ValueError(f"A request has at most {JSON_STRINGS_MAX} strings.")
     await asyncio.sleep(0)
     return msgspec.json.decode(http.body or b"{}", type=shape)
@@ -196,7 +200,7 @@ async def decode_json(http: Request, shape: type[T]) -> T:
 async def decode_form(http: Request, shape: type[T], yielder: CooperativeYielder) -> T:
     """Returns the input of a request of version 1. Raises ValueError or AwsError.
 
-    `parse_query_request` holds the event loop for about 100 ms with the largest message.
+    It does not use `parse_query_request`, which blocks the event loop for about 100 ms with the largest message.
     """
     fields = http.query.encode().split(b"&", PARAMETERS_MAX) + http.body.split(b"&", PARAMETERS_MAX)
     if len(fields) > PARAMETERS_MAX:
@@ -215,11 +219,15 @@ async def decode_form(http: Request, shape: type[T], yielder: CooperativeYielder
 
 
 async def _unquote(value: bytes, yielder: CooperativeYielder) -> str:
+    """Decodes a form value in slices, so that it can yield to the event loop."""
     decoded = bytearray()
     start = 0
     while start < len(value):
         end = start + _SLICE_BYTES
-        await yielder.record_work(20 + min(len(value) - start, _SLICE_BYTES) // 128 + value.count(b"%", start, end))
+        slice_bytes = min(len(value) - start, _SLICE_BYTES)
+        escapes = value.count(b"%", start, end)
+        await yielder.record_work(_SLICE_COST_US + slice_bytes // _UNQUOTED_BYTES_PER_US + escapes)
+        # An escape sequence that crosses the end of the slice moves to the next slice.
         escape = value.find(b"%", end - 2, end)
         if escape >= 0:
             end = escape

@@ -47,12 +47,13 @@ class Client(NamedTuple):
     async def request(self, port: str, method: str, path: str) -> bytes:
         """Repeats an HTTP request until it succeeds, and returns the response's body."""
         while True:
-            status, body = await self._fetch(self._address(port), method, path, dict(default_headers(self.grpc_net)))
+            headers = dict(default_headers(self.grpc_net))
+            status, body = await self._fetch(self._address(port), method, path, headers)
             if _is_success(path, status, body):
                 return body
 
     async def attempt(self, action: str, parameters: Mapping[str, str], service: str = "sns") -> tuple[int, bytes]:
-        """Sends one request in the Query protocol. Returns the response's status, 503 if there is none, and body."""
+        """Sends one request in the Query protocol. Returns the status and the body, or 503 without a response."""
         host = self._address("broker.sqs" if service == "sqs" else "notifications.sns")
         body = urlencode({"Action": action, **parameters}).encode()
         headers = {"content-type": "application/x-www-form-urlencoded", "host": host}
@@ -69,15 +70,21 @@ class Client(NamedTuple):
         while True:
             status, body = await self.attempt(action, parameters)
             if _is_success(action, status, body):
-                return "".join(re.findall("(?:<MessageId>|DisplayName</key><value>)([^<]{0,100})", body.decode()))
+                values = re.findall("(?:<MessageId>|DisplayName</key><value>)([^<]{0,100})", body.decode())
+                return "".join(values)
 
     async def send_mail(self, text: str) -> Outcome:
         """Makes one attempt through SES or, in a cluster without TLS and users, possibly through SMTP."""
         raw = f"From: {ADDRESS}\r\nTo: {ADDRESS}\r\n\r\n{text}"
         is_secured = self.grpc_net is not self.runtime.net or bool(default_headers(self.grpc_net))
-        if is_secured or self.runtime.random.integer(0, 2):
-            response = await self.attempt("SendRawEmail", {"RawMessage.Data": b64encode(raw.encode()).decode()}, "ses")
-            return "ok" if _is_success("SendRawEmail", *response) else "info"
+        uses_ses = is_secured or self.runtime.random.integer(0, 2) == 1
+        if not uses_ses:
+            return await self._send_smtp(raw)
+        parameters = {"RawMessage.Data": b64encode(raw.encode()).decode()}
+        status, body = await self.attempt("SendRawEmail", parameters, "ses")
+        return "ok" if _is_success("SendRawEmail", status, body) else "info"
+
+    async def _send_smtp(self, raw: str) -> Outcome:
         reader = asyncio.StreamReader()
         host, port = split_address(self._address("notifications.smtp"))
         with suppress(OSError):
@@ -85,28 +92,27 @@ class Client(NamedTuple):
                 transport, _ = await self.runtime.net.connect(lambda: asyncio.StreamReaderProtocol(reader), host, port)
                 with closing(transport):
                     for line in ("HELO chaos", f"MAIL FROM:<{ADDRESS}>", f"RCPT TO:<{ADDRESS}>", "DATA", f"{raw}."):
-                        if not (await reader.readline()).startswith((b"2", b"3")):
+                        reply = await reader.readline()
+                        if not reply.startswith((b"2", b"3")):
                             return "fail"
                         transport.write(f"{line}\r\n".encode())
-                    code = (await reader.readline())[:3]
-                    if code.startswith(b"5"):
-                        raise GuaranteeViolation(f"valid mail was rejected with the reply {code.decode()}")
-                    if code == b"250":
-                        return "ok"
-                    return "info" if code in (b"", b"421") else "fail"
+                    return _smtp_outcome(await reader.readline())
         return "info"
 
     async def read_inbox(self, prefix: str) -> list[str]:
         """Returns the bodies of the mail and SMS messages that contain `prefix`."""
-        found = json.decode(await self.request("notifications.mail", "GET", f"/api/v1/search?limit=0&query={prefix}"))
-        paths = [f"/api/v1/message/{message['ID']}/raw" for message in found["messages"]]
+        body = await self.request("notifications.mail", "GET", f"/api/v1/search?limit=0&query={prefix}")
+        messages = json.decode(body)["messages"]
+        paths = [f"/api/v1/message/{message['ID']}/raw" for message in messages]
         raws = [await self.request("notifications.mail", "GET", path) for path in paths]
         return [raw.decode(errors="replace").partition("\r\n\r\n")[2] for raw in raws]
 
     async def create_queue(self, name: str) -> None:
         fifo = {"Attribute.1.Name": "FifoQueue", "Attribute.1.Value": "true"} if name.endswith(".fifo") else {}
-        while not _is_success("CreateQueue", *await self.attempt("CreateQueue", {"QueueName": name, **fifo}, "sqs")):
-            pass
+        while True:
+            status, body = await self.attempt("CreateQueue", {"QueueName": name, **fifo}, "sqs")
+            if _is_success("CreateQueue", status, body):
+                return
 
     async def read_queue(self, name: str) -> list[str]:
         """Empties a queue, and returns its messages in the order of their first delivery."""
@@ -120,7 +126,8 @@ class Client(NamedTuple):
                     async with queues.queue(name).receive(batch=100, wait_s=RETRY_PAUSE_S) as messages:
                         async for message in messages:
                             bodies[message.id] = message.body.decode()
-                    if not any(astuple(await queues.queue(name).state())):
+                    message_counts = await queues.queue(name).state()
+                    if not any(astuple(message_counts)):
                         return [*bodies.values()]
                 await asyncio.sleep(RETRY_PAUSE_S)
 
@@ -133,7 +140,8 @@ class Client(NamedTuple):
             await self.attempt("DeleteQueue", {"QueueUrl": f"{run}-{name}"}, "sqs")
 
     def _address(self, port: str) -> str:
-        return self.addresses[port][self.runtime.random.integer(0, len(self.addresses[port]))]
+        addresses = self.addresses[port]
+        return addresses[self.runtime.random.integer(0, len(addresses))]
 
     async def _fetch(
         self, host: str, method: str, path: str, headers: Mapping[str, str], body: bytes = b""
@@ -145,6 +153,17 @@ class Client(NamedTuple):
                 return response.status, response.body
         await asyncio.sleep(RETRY_PAUSE_S)
         return 503, b""
+
+
+def _smtp_outcome(final_reply: bytes) -> Outcome:
+    """Returns the outcome for the reply to a message's data. Raises GuaranteeViolation for a permanent rejection."""
+    code = final_reply[:3]
+    if code.startswith(b"5"):
+        raise GuaranteeViolation(f"valid mail was rejected with the reply {code.decode()}")
+    if code == b"250":
+        return "ok"
+    is_connection_closed = code in (b"", b"421")
+    return "info" if is_connection_closed else "fail"
 
 
 def _is_success(operation: str, status: int, body: bytes) -> bool:

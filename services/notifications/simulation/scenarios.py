@@ -39,18 +39,18 @@ class NotificationsCluster(SimCluster):
     """The notifications nodes and their brokers. Its leader is that of the SNS group."""
 
     async def leader(self) -> SimHost | None:
-        running = (
-            host for host in self.hosts_of_service("notifications") if host.process and host.name in self.services
-        )
-        return next((host for host in running if self.services[host.name].store.shard.replica.leadership.is_self), None)
+        for host in self.hosts_of_service("notifications"):
+            is_running = host.process and host.name in self.services
+            if is_running and self.services[host.name].store.shard.replica.leadership.is_self:
+                return host
+        return None
 
     async def run_client(self, work: Worker, runtime: Runtime) -> None:
         addresses: dict[str, list[str]] = {}
         for node in self.nodes.values():
             for port in node.service.ports:
-                addresses.setdefault(f"{node.service.name}.{port}".removesuffix(".client"), []).append(
-                    node.address(port)
-                )
+                port_name = f"{node.service.name}.{port}".removesuffix(".client")
+                addresses.setdefault(port_name, []).append(node.address(port))
         await work(Client(runtime, runtime.net, addresses, Credentials("root", "simulated")))
 
     def has_stored_messages(self) -> bool:
@@ -58,7 +58,11 @@ class NotificationsCluster(SimCluster):
         services = [self.services[host.name] for host in self.hosts_of_service("notifications")]
         prefixes = [(service.store.shard.state, key) for service in services for key in (MESSAGE, REFERENCES, DELIVERY)]
         prefixes += [(service.mail.inbox.shard.state, CHUNK) for service in services]
-        return any(next(state.scan(key, bytes([key[0] + 1])), None) for state, key in prefixes)
+        for state, prefix in prefixes:
+            prefix_end = bytes([prefix[0] + 1])
+            if next(state.scan(prefix, prefix_end), None):
+                return True
+        return False
 
 
 def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> AbstractContextManager[object]:
@@ -68,8 +72,11 @@ def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> AbstractCont
 
 
 async def _fail_over(cluster: NotificationsCluster) -> None:
+    """Restarts a broker, and then crashes all notifications nodes while deliveries and an upload are unfinished."""
+
     async def stall_last_step(propose: Callable[..., Any], shard: object, command: object) -> Any:
-        if isinstance(command, commands.RecordAttempts) or (isinstance(command, AddMessage) and command.number):
+        completes_chunked_upload = isinstance(command, AddMessage) and command.number > 0
+        if isinstance(command, commands.RecordAttempts) or completes_chunked_upload:
             await asyncio.Event().wait()
         return await propose(shard, command)
 
@@ -113,9 +120,8 @@ async def run_scenario(
         cluster.heal()
         await asyncio.gather(*clients)
         await world.host("auditor").boot(partial(cluster.run_client, workload.audit))
-        await world.host("auditor").boot(
-            partial(cluster.run_client, lambda service: service.delete_all("simulated", (), ()))
-        )
+        delete_mail = partial(cluster.run_client, lambda client: client.delete_all("simulated", (), ()))
+        await world.host("auditor").boot(delete_mail)
     if cluster.broken:
         raise InvariantViolation("invariants", "; ".join(cluster.broken))
     for _ in range(CLEAN_UP_S_MAX):
@@ -138,7 +144,8 @@ async def _ignore_failure(send: Callable[..., Any], *arguments: Any) -> None:
 
 
 async def _send_in_turn(send: Callable[..., Any], self: MessageSender, *arguments: Any) -> Any:
-    async with vars(self).setdefault("turn", asyncio.Lock()):
+    shared_lock = vars(self).setdefault("turn", asyncio.Lock())
+    async with shared_lock:
         return await send(self, *arguments)
 
 
@@ -158,6 +165,15 @@ def _send_with_new_ids(send: Callable[..., Any], self: TargetSender, queue: str,
     return send(self, queue, batch, timeout_s)
 
 
+def _send_reversed(send: Callable[..., Any], self: TargetSender, queue: str, batch: Any, *rest: Any) -> Any:
+    return send(self, queue, batch[::-1], *rest)
+
+
+def _keep_messages(delete: Callable[..., Any], self: SnsState, key: bytes) -> None:
+    if not key.startswith(MESSAGE):
+        delete(self, key)
+
+
 SAFEGUARDS: Mapping[str, Patch] = {
     "resume_backlogs": lambda: _wrap(Dispatcher, "run", _skip_backlogs),
     "retry_queues": lambda: _wrap(TargetSender, "send_to_sqs", _ignore_failure),
@@ -165,13 +181,11 @@ SAFEGUARDS: Mapping[str, Patch] = {
     "subscription_dead_letters": lambda: patch.object(Subscription, "dead_letter_queue", ""),
     "independent_subscriptions": _one_request_at_a_time,
     "filter_policies": lambda: patch.object(FilterPolicy, "matches", lambda *_: True),
-    "batch_order": lambda: _wrap(
-        TargetSender, "send_to_sqs", lambda send, self, queue, batch, *rest: send(self, queue, batch[::-1], *rest)
-    ),
+    "batch_order": lambda: _wrap(TargetSender, "send_to_sqs", _send_reversed),
     "topic_deduplication": lambda: patch.object(commands, "_find_original", lambda *_: None),
     "queue_deduplication": lambda: _wrap(TargetSender, "send_to_sqs", _send_with_new_ids),
     "inbox_deduplication": lambda: _wrap(Inbox, "add", lambda add, *arguments, **_: add(*arguments)),
-    "delete_delivered": lambda: _wrap(SnsState, "delete", lambda do, self, key: key[:1] == MESSAGE or do(self, key)),
+    "delete_delivered": lambda: _wrap(SnsState, "delete", _keep_messages),
     "store_mail_first": lambda: _wrap(Inbox, "add", _acknowledge_early),
     "abort_uploads": lambda: patch.object(Inbox, "clean_up", lambda _: asyncio.Event().wait()),
 }
@@ -185,8 +199,9 @@ _configure = partial(
     safeguards=SAFEGUARDS,
     always=lambda: patch.object(signing, "generate_key", lambda: KEY),
 )
+_inject_faults = partial(inject_swarm_faults, for_s=FAULTS_S)
 SETTINGS = {
-    "notifications": _configure(partial(run_scenario, partial(inject_swarm_faults, for_s=FAULTS_S), 3)),
+    "notifications": _configure(partial(run_scenario, _inject_faults, 3)),
     "notifications-failover": _configure(partial(run_scenario, _fail_over, 1), options=SwarmOptions()),
 }
 """The configuration of each simulation scenario, by scenario name."""

@@ -27,6 +27,9 @@ TARGETS = {
     **dict.fromkeys(("group-a", "group-b"), ("ordered.fifo",)),
     "mail": ("inbox",),
 }
+"""The targets that must receive each kind of message."""
+_STANDARD_KINDS = ("plain", "dead", "invalid", "matching", "matching")
+"""The kinds that are published to the standard topic. `matching` is chosen twice as often as the others."""
 INBOX_MESSAGES_MAX = 1000
 """The limit for a run, which is well below the number at which the inbox evicts messages by default."""
 LARGE_MAIL_LINES = 300
@@ -42,7 +45,12 @@ class NotificationsWorkload:
     def __init__(self, history: HistoryRecorder, run: str, pause_s_max: float) -> None:
         """Creates the workload. `run` is the prefix of its topics, queues and messages."""
         self.stopping = False
-        self.workers: tuple[Worker, ...] = (self._publish_standard, *[self._publish_fifo] * 2, self._send_mail)
+        self.workers: tuple[Worker, ...] = (
+            self._publish_standard,
+            self._publish_fifo,
+            self._publish_fifo,
+            self._send_mail,
+        )
         self._history = history
         self._run = run
         self._pause_s_max = pause_s_max
@@ -54,8 +62,11 @@ class NotificationsWorkload:
         self._hang_ended = asyncio.Event()
         self._outcomes: dict[str, Outcome] = {}
         self._arrived: defaultdict[str, list[str]] = defaultdict(list)
+        """The messages that each target has received, in order."""
         self._tokens: dict[str, str] = {}
+        """The token that confirms each endpoint's subscription."""
         self._attempted: set[str] = set()
+        """The messages that the endpoint `flaky` has rejected at least once."""
 
     async def start_endpoints(self, runtime: Runtime, listen: str) -> None:
         self._server = HttpServer(runtime.net, runtime.clock, listen, self._handle)
@@ -66,14 +77,16 @@ class NotificationsWorkload:
         document = json.decode(request.body)
         if "Token" in document:
             self._tokens[endpoint] = document["Token"]
-        elif endpoint == "hanging" and not self._hang_ended.is_set():
+            return Response(200)
+        if endpoint == "hanging" and not self._hang_ended.is_set():
             await self._hang_ended.wait()
             return Response(503)
-        elif endpoint == "flaky" and (document["Message"] not in self._attempted or "/dead/" in document["Message"]):
-            self._attempted.add(document["Message"])
+        text = document["Message"]
+        is_first_attempt = text not in self._attempted
+        if endpoint == "flaky" and (is_first_attempt or "/dead/" in text):
+            self._attempted.add(text)
             return Response(503)
-        else:
-            self._arrived[endpoint].append(document["Message"])
+        self._arrived[endpoint].append(text)
         return Response(200)
 
     async def prepare(self, client: Client) -> None:
@@ -89,11 +102,11 @@ class NotificationsWorkload:
         await client.call("Subscribe", matching, TopicArn=self._topic, Protocol="sms", Endpoint=PHONE_NUMBER)
         await client.call("Subscribe", TopicArn=self._fifo_topic, Protocol="sqs", Endpoint=ordered)
         redrive = {"RedrivePolicy": {"deadLetterTargetArn": dead_letters}}
-        for name, retries, more in (("flaky", 2, redrive), ("hanging", 100, {})):
+        for name, retries, other_attributes in (("flaky", 2, redrive), ("hanging", 100, {})):
             policy = {"healthyRetryPolicy": {"minDelayTarget": 1, "maxDelayTarget": 1, "numRetries": retries}}
             target = {"TopicArn": self._topic, "Protocol": "http", "Endpoint": f"http://{self._server.address}/{name}"}
             while name not in self._tokens:
-                await client.call("Subscribe", {"DeliveryPolicy": policy, **more}, **target)
+                await client.call("Subscribe", {"DeliveryPolicy": policy, **other_attributes}, **target)
                 await asyncio.sleep(0.5)
             await client.call("ConfirmSubscription", TopicArn=self._topic, Token=self._tokens[name])
 
@@ -102,7 +115,8 @@ class NotificationsWorkload:
         invocation = self._history.invoke(text, "write", text, text)
         outcome = await send(text)
         self._outcomes[text] = outcome
-        getattr(self._history, outcome)(invocation)
+        record_outcome = getattr(self._history, outcome)
+        record_outcome(invocation)
         await asyncio.sleep(client.runtime.random.random() * self._pause_s_max)
         return outcome
 
@@ -128,7 +142,8 @@ class NotificationsWorkload:
 
     async def _publish_standard(self, client: Client) -> None:
         while not self.stopping:
-            kind = ("plain", "dead", "invalid", "matching", "matching")[client.runtime.random.integer(0, 5)]
+            kind = _STANDARD_KINDS[client.runtime.random.integer(0, len(_STANDARD_KINDS))]
+            # Only the kind `matching` reaches the inbox, so only it counts toward the limit.
             if kind != "matching" or next(self._inbox_messages) < INBOX_MESSAGES_MAX:
                 await self._publish(client, kind)
 
@@ -136,8 +151,8 @@ class NotificationsWorkload:
         async def send(text: str) -> Outcome:
             fields = {"TopicArn": self._fifo_topic, "MessageGroupId": group, "MessageDeduplicationId": text}
             attempts = 2 if client.runtime.random.random() < 0.2 else 1
-            responses = {await client.call("Publish", {}, Message=text, **fields) for _ in range(attempts)}
-            if len(responses) > 1:
+            message_ids = {await client.call("Publish", {}, Message=text, **fields) for _ in range(attempts)}
+            if len(message_ids) > 1:
                 raise GuaranteeViolation(f"the FIFO topic accepted {text} twice")
             return "ok"
 
@@ -155,13 +170,13 @@ class NotificationsWorkload:
         await self._wait_for_deliveries(client, ignored=("hanging",))
         delays_s = list[float]()
         now_s = client.runtime.clock.monotonic_s
-        retried = len(self._arrived["flaky"])
+        flaky_arrivals_before = len(self._arrived["flaky"])
         while len(delays_s) < 3:
             began_s = now_s()
             if await self._publish(client, "matching") == "ok":
                 await self._wait_for_deliveries(client, ignored=("hanging",))
                 delays_s.append(now_s() - began_s)
-        if len(self._arrived["flaky"]) == retried:
+        if len(self._arrived["flaky"]) == flaky_arrivals_before:
             raise GuaranteeViolation("messages never reached flaky, which accepts their second attempt")
         median_s = sorted(delays_s)[1]
         if median_s > DELAY_S_MAX:
@@ -170,7 +185,10 @@ class NotificationsWorkload:
         await self._wait_for_deliveries(client)
         for name in QUEUES:
             bodies = await client.read_queue(f"{self._run}-{name}")
-            self._arrived[name] += bodies if name == "filtered" else [json.decode(body)["Message"] for body in bodies]
+            is_raw_delivery = name == "filtered"
+            if not is_raw_delivery:
+                bodies = [json.decode(body)["Message"] for body in bodies]
+            self._arrived[name] += bodies
         for body in await client.read_inbox(f"{self._run}/"):
             text = body.partition("\r\n")[0]
             self._arrived["inbox"].append(text)
@@ -183,13 +201,13 @@ class NotificationsWorkload:
             pause_s = 0.25
             end_s = client.runtime.clock.monotonic_s() + DRAIN_S_MAX
             while True:
-                topic = json.decode(await client.request("notifications", "GET", f"/v1/notifications/topics/{name}"))
-                checked = [
-                    subscription
-                    for subscription in topic["subscriptions"]
-                    if subscription["endpoint"].split("/")[-1] not in ignored
-                ]
-                if not (pending := [subscription for subscription in checked if int(subscription["pending"])]):
+                body = await client.request("notifications", "GET", f"/v1/notifications/topics/{name}")
+                pending = []
+                for subscription in json.decode(body)["subscriptions"]:
+                    endpoint = subscription["endpoint"].split("/")[-1]
+                    if endpoint not in ignored and int(subscription["pending"]):
+                        pending.append(subscription)
+                if not pending:
                     break
                 if client.runtime.clock.monotonic_s() > end_s:
                     raise GuaranteeViolation(f"a backlog remains after {DRAIN_S_MAX:g} s: {pending[0]}")
@@ -200,20 +218,22 @@ class NotificationsWorkload:
         reached = defaultdict[str, set[str]](set)
         for target, texts in self._arrived.items():
             for text in texts:
-                if self._outcomes.get(text, "fail") == "fail" or target not in TARGETS[text.split("/")[1]]:
+                was_rejected = self._outcomes.get(text, "fail") == "fail"
+                if was_rejected or target not in _targets_of(text):
                     raise GuaranteeViolation(f"{target} received {text!r}, which was rejected or does not match")
                 if target in reached[text] and target in ("ordered.fifo", "inbox"):
                     raise GuaranteeViolation(f"{target} received {text} twice")
                 reached[text].add(target)
         for text, outcome in self._outcomes.items():
             # A message with an unknown outcome reaches all of its targets or none.
-            missing = set(TARGETS[text.split("/")[1]]) - reached[text]
+            missing = set(_targets_of(text)) - reached[text]
             was_stored = outcome == "ok" or len(reached[text]) > 0
             if was_stored and missing:
                 raise GuaranteeViolation(f"{text} never reached {min(missing)}")
-            self._history.ok(self._history.invoke("auditor", "read", text, None), text if reached[text] else None)
+            read = self._history.invoke("auditor", "read", text, None)
+            self._history.ok(read, text if reached[text] else None)
         for group in ("/group-a/", "/group-b/"):
-            numbers = [int(text.split("/")[2]) for text in self._arrived["ordered.fifo"] if group in text]
+            numbers = [_number_of(text) for text in self._arrived["ordered.fifo"] if group in text]
             if numbers != sorted(numbers):
                 raise GuaranteeViolation(f"the messages of {group.strip('/')} arrived out of order")
 
@@ -226,7 +246,19 @@ class NotificationsWorkload:
             await self._server.stop()
 
 
+def _targets_of(text: str) -> tuple[str, ...]:
+    """Returns the targets that must receive the message RUN/KIND/NUMBER."""
+    kind = text.split("/")[1]
+    return TARGETS[kind]
+
+
+def _number_of(text: str) -> int:
+    """Returns the number of the message RUN/KIND/NUMBER."""
+    return int(text.split("/")[2])
+
+
 def _mail_body(text: str) -> str:
     """Returns the body of a mail. Every fourth one is stored as two chunks."""
-    lines = 1 if int(text.split("/")[2]) % 4 else LARGE_MAIL_LINES
+    is_large = _number_of(text) % 4 == 0
+    lines = LARGE_MAIL_LINES if is_large else 1
     return f"{text}\r\n" + "".join(f"{number} {text}".ljust(900, "-") + "\r\n" for number in range(lines))

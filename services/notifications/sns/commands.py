@@ -80,20 +80,22 @@ class PutSubscription(Command[SnsState, None], tag="PutSubscription"):
 
     def apply(self, state: SnsState) -> None:
         new = self.subscription
-        others = state.by_topic[state.require_topic(new.topic).name]
-        if new.revision:
-            is_outdated = new.id not in others or others[new.id].revision != new.revision
+        existing = state.by_topic[state.require_topic(new.topic).name]
+        is_creation = new.revision == 0
+        if not is_creation:
+            is_outdated = new.id not in existing or existing[new.id].revision != new.revision
         else:
-            is_outdated = new.destination in (other.destination for other in others.values())
+            is_outdated = new.destination in (other.destination for other in existing.values())
         if is_outdated:
             raise CommandRefused(CONFLICT, "The subscription was changed concurrently.")
-        if not new.revision and len(others) >= TOPIC_SUBSCRIPTIONS_MAX:
+        if is_creation and len(existing) >= TOPIC_SUBSCRIPTIONS_MAX:
             reason = f"A topic has at most {TOPIC_SUBSCRIPTIONS_MAX} subscriptions."
             raise CommandRefused("SubscriptionLimitExceeded", reason)
-        if not new.revision:
-            _check_large_topic(state.topics[new.topic], [*others.values(), new])
-        filtered = {other.id for other in others.values() if "FilterPolicy" in other.attributes}
-        if "FilterPolicy" in new.attributes and new.id not in filtered and len(filtered) >= FILTER_POLICIES_MAX:
+        if is_creation:
+            _check_large_topic(state.topics[new.topic], [*existing.values(), new])
+        filtered_ids = {other.id for other in existing.values() if "FilterPolicy" in other.attributes}
+        adds_filter = "FilterPolicy" in new.attributes and new.id not in filtered_ids
+        if adds_filter and len(filtered_ids) >= FILTER_POLICIES_MAX:
             reason = f"A topic has at most {FILTER_POLICIES_MAX} filter policies."
             raise CommandRefused("FilterPolicyLimitExceeded", reason)
         state.save_subscription(new)
@@ -113,8 +115,10 @@ class PutResource(Command[SnsState, None], tag="PutResource"):
         resources = state.resources
         new = self.new
         is_outdated = resources.get(self.path) != self.old
-        if new and new.application and not self.old:
-            is_outdated |= new.application not in resources or any(map(new.has_same_token, resources.values()))
+        if new and new.application and not self.old:  # The command creates an endpoint.
+            is_application_missing = new.application not in resources
+            if is_application_missing or any(map(new.has_same_token, resources.values())):
+                is_outdated = True
         if is_outdated:
             raise CommandRefused(CONFLICT, "The resource was changed concurrently.")
         if new:
@@ -122,7 +126,8 @@ class PutResource(Command[SnsState, None], tag="PutResource"):
             resources[self.path] = new
             state.save(RESOURCE + self.path.encode(), new)
             return
-        for path in [path for path, resource in resources.items() if self.path in (path, resource.application)]:
+        deleted_paths = [path for path, resource in resources.items() if self.path in (path, resource.application)]
+        for path in deleted_paths:
             state.resize(resources.pop(path), None)
             state.delete(RESOURCE + path.encode())
 
@@ -155,25 +160,30 @@ class Publish(Command[SnsState, list[Receipt]], tag="Publish"):
         if state.require_topic(self.topic).id != self.topic_id:
             raise CommandRefused("NotFound", "Topic does not exist")
         receipts = []
-        changed = dict[str, None]()
-        seen = dict[bytes, Receipt]()
+        changed_ids = dict[str, None]()
+        batch_receipts = dict[bytes, Receipt]()
         for publication in self.publications:
             message = publication.message
             key = (self.topic_id + publication.deduplication_key).encode()
             receipt = None
             if publication.deduplication_key:
-                receipt = seen.get(key) or _find_original(state, key, message.time_ms)
+                receipt = batch_receipts.get(key) or _find_original(state, key, message.time_ms)
             if receipt is None:
-                ids = [name for name in publication.subscription_ids if name in state.by_topic[self.topic]]
-                changed.update(dict.fromkeys(ids))
+                ids = [
+                    subscription_id
+                    for subscription_id in publication.subscription_ids
+                    if subscription_id in state.by_topic[self.topic]
+                ]
+                changed_ids.update(dict.fromkeys(ids))
                 sequence = state.enqueue(message, ids)
                 receipt = Receipt(message.id, sequence, message.time_ms)
-                seen[key] = receipt
+                batch_receipts[key] = receipt
                 if publication.deduplication_key:
-                    state.save(_period_prefix(message.time_ms // DEDUPLICATION_MS) + key, receipt)
+                    period = message.time_ms // DEDUPLICATION_MS
+                    state.save(_period_prefix(period) + key, receipt)
             receipts.append(receipt)
-        for name in changed:
-            state.save_backlog(name)
+        for subscription_id in changed_ids:
+            state.save_backlog(subscription_id)
         return receipts
 
 
@@ -187,9 +197,12 @@ def _find_original(state: SnsState, key: bytes, now_ms: int) -> Receipt | None:
     if state.load(PERIOD, int) != period:
         state.delete_range(DEDUPLICATION, _period_prefix(period - 2))
         state.save(PERIOD, period)
-    # The clock of the original's proposer may have been slightly ahead.
-    found = (state.load(_period_prefix(period + offset) + key, Receipt) for offset in (0, -1, 1))
-    return next((each for each in found if each and now_ms - each.time_ms < DEDUPLICATION_MS), None)
+    # The next period is included because the clock of the original's proposer may have been slightly ahead.
+    for candidate_period in (period, period - 1, period + 1):
+        receipt = state.load(_period_prefix(candidate_period) + key, Receipt)
+        if receipt and now_ms - receipt.time_ms < DEDUPLICATION_MS:
+            return receipt
+    return None
 
 
 class Attempt(Struct, frozen=True, array_like=True, gc=False):
@@ -218,6 +231,7 @@ class RecordAttempts(Command[SnsState, None], tag="RecordAttempts"):
             backlog.first_sequence = oldest.sequence if oldest else state.last_sequence
         if has_retry:
             earliest = next(state.retries(self.subscription_id), None)
+            # 1 is the lowest due time of a retry, because first attempts are stored under 0.
             backlog.first_due_ms = earliest.due_ms if earliest else 1
         for attempt in self.attempts:
             was_pending = state.replace_delivery(self.subscription_id, attempt.delivery, attempt.retry)

@@ -60,19 +60,24 @@ class _Retries(_Section, frozen=True):
         low = self.min_delay_target
         high = self.max_delay_target
         function = _BACKOFF[(self.backoff_function or "linear").lower()]
-        before = [0.0] * (self.num_no_delay_retries or 0) + [low] * (self.num_min_delay_retries or 0)
-        after = [float(high)] * (self.num_max_delay_retries or 0)
-        steps = self.num_retries - len(before) - len(after)
-        backoff = [function(low, high, step, max(steps - 1, 1)) for step in range(steps)]
-        return before + backoff + after
+        immediate = [0.0] * (self.num_no_delay_retries or 0)
+        pre_backoff = [low] * (self.num_min_delay_retries or 0)
+        post_backoff = [float(high)] * (self.num_max_delay_retries or 0)
+        steps = self.num_retries - len(immediate) - len(pre_backoff) - len(post_backoff)
+        last_step = max(steps - 1, 1)
+        backoff = [function(low, high, step, last_step) for step in range(steps)]
+        return [*immediate, *pre_backoff, *backoff, *post_backoff]
 
 
-_DEFAULT_RETRIES = _Retries(20, 20, 3, 0, 0, 0, "linear")
+_DEFAULT_RETRIES = _Retries(
+    num_max_delay_retries=0, num_no_delay_retries=0, num_min_delay_retries=0, backoff_function="linear"
+)
 
 
 def _with_defaults(retries: _Retries | None) -> _Retries:
     fields = msgspec.structs.asdict(retries or _DEFAULT_RETRIES)
-    return msgspec.structs.replace(_DEFAULT_RETRIES, **{name: own for name, own in fields.items() if own is not None})
+    overrides = {name: value for name, value in fields.items() if value is not None}
+    return msgspec.structs.replace(_DEFAULT_RETRIES, **overrides)
 
 
 class _Throttle(_Section, frozen=True):
@@ -128,13 +133,16 @@ def check_topic_policy(text: str) -> str:
     """Returns the DeliveryPolicy of a topic as AWS reports it, without empty sections. Raises ValueError."""
     if _decode_input(text, _TopicPolicy).http is None:
         return text
-    given = {name: value for name, value in msgspec.json.decode(text)["http"].items() if value is not None}
+    sections = msgspec.json.decode(text)["http"]
+    given = {name: value for name, value in sections.items() if value is not None}
     return msgspec.json.encode({"http": {"disableSubscriptionOverrides": False} | given}).decode()
 
 
 def check_subscription_policy(text: str) -> str:
     """Returns the DeliveryPolicy of a subscription as AWS reports it, with every section. Raises ValueError."""
-    return text and _decode_input(text, DeliveryPolicy).to_json()
+    if not text:
+        return ""
+    return _decode_input(text, DeliveryPolicy).to_json()
 
 
 def effective_topic_policy(topic_text: str) -> str:
@@ -146,13 +154,15 @@ def effective_topic_policy(topic_text: str) -> str:
 def effective_policy(topic_text: str, subscription_text: str) -> DeliveryPolicy:
     """Returns the policy that applies to a subscription. An empty text is a policy that is not set."""
     topic = _topic_defaults(topic_text)
-    own = _decode("" if topic.disable_subscription_overrides else subscription_text, DeliveryPolicy)
+    if topic.disable_subscription_overrides:
+        subscription_text = ""
+    subscription = _decode(subscription_text, DeliveryPolicy)
     return DeliveryPolicy(
-        _with_defaults(own.healthy_retry_policy or topic.default_healthy_retry_policy),
-        own.sickly_retry_policy or topic.default_sickly_retry_policy,
-        own.throttle_policy or topic.default_throttle_policy,
-        own.request_policy or topic.default_request_policy,
-        own.guaranteed,
+        _with_defaults(subscription.healthy_retry_policy or topic.default_healthy_retry_policy),
+        subscription.sickly_retry_policy or topic.default_sickly_retry_policy,
+        subscription.throttle_policy or topic.default_throttle_policy,
+        subscription.request_policy or topic.default_request_policy,
+        subscription.guaranteed,
     )
 
 

@@ -29,7 +29,7 @@ from services.notifications.sns.wakeups import Wakeups
 BATCH_MESSAGES_MAX = 100
 ENDPOINT_REQUESTS_MAX = 16
 SHARED_REQUESTS = 1024
-"""A subscription starts at most its share of the requests, and at least one. The sender limits their total."""
+"""The number of HTTP requests that the active subscriptions divide equally. Each may always start one."""
 SHARED_BYTES = 32 << 20
 """The total size of the batches, which the subscriptions share. Each may always have one message."""
 PREDECESSOR_POLL_MS = 1000
@@ -63,7 +63,7 @@ class Dispatcher:
         self._sender = MessageSender(store, sender, self._retries, public_url, repeat_delivery)
         self._wakeups = Wakeups(store.now_ms)
         self._active: dict[str, asyncio.Event] = {}
-        """An event for each subscription that has a task."""
+        """The subscriptions that have a delivery task, each with the event that wakes the task."""
 
     async def run(self) -> None:
         """Runs until it is cancelled, which also cancels the attempts in progress."""
@@ -82,8 +82,8 @@ class Dispatcher:
         state.on_change = self._wakeups.wake
         try:
             async with TaskScope("dispatcher") as scope:
-                waiting = (name for name, backlog in state.backlogs.items() if backlog.pending)
-                await self._wakeups.run(waiting, resume)
+                pending_ids = (name for name, backlog in state.backlogs.items() if backlog.pending)
+                await self._wakeups.run(pending_ids, resume)
         finally:
             state.on_change = lambda _: None
             self._store.forget_signatures()
@@ -95,24 +95,24 @@ class Dispatcher:
         """
         state = self._state
         wakeup = self._active[subscription_id]
-        busy = dict[int, int]()  # The size of each running HTTP request, by its message's sequence.
-        abandonment = ""  # The first error of a deleted subscription, which fails its remaining messages.
+        in_flight = dict[int, int]()  # The size of each running HTTP request, by its message's sequence.
+        abandon_reason = ""  # The first error of a deleted subscription, which fails its remaining messages.
         batch_messages = BATCH_MESSAGES_MAX
 
         async def post(subscription: Subscription, policy: DeliveryPolicy, request: list[HttpRequest]) -> None:
-            """Takes the request out of its list, so that it is freed before a dead letter waits."""
-            nonlocal abandonment
-            outcome = await self._sender.post(subscription, request.pop(), abandonment)
+            """Sends the only request in a list. It pops the request to free it before a dead letter has to wait."""
+            nonlocal abandon_reason
+            outcome = await self._sender.post(subscription, request.pop(), abandon_reason)
             attempts, error = await self._resolve(subscription, policy, [outcome])
             if subscription.state == "deleted" and outcome.is_notification:
-                abandonment = abandonment or error
+                abandon_reason = abandon_reason or error
             await self._record(subscription, attempts, error)
-            del busy[outcome.delivery.sequence]
+            del in_flight[outcome.delivery.sequence]
             wakeup.set()
 
         def start(subscription: Subscription, policy: DeliveryPolicy, requests: list[HttpRequest]) -> None:
             for request in requests:
-                busy[request.delivery.sequence] = request.size
+                in_flight[request.delivery.sequence] = request.size
                 scope.spawn(post(subscription, policy, [request]), name="request")
 
         def has_pending() -> bool:
@@ -120,17 +120,18 @@ class Dispatcher:
             return backlog is not None and backlog.pending > 0
 
         async with TaskScope("subscription") as scope:
-            while has_pending() or busy:
+            while has_pending() or in_flight:
                 wakeup.clear()
                 if not has_pending():
                     await wakeup.wait()
                     continue
                 subscription = state.subscriptions[subscription_id]
                 policy = state.delivery_policy(subscription)
-                bytes_max = min(BATCH_BYTES_MAX, SHARED_BYTES // len(self._active)) - sum(busy.values())
-                due = self._select(subscription, policy, busy, batch_messages)
+                share_bytes = min(BATCH_BYTES_MAX, SHARED_BYTES // len(self._active))
+                bytes_max = share_bytes - sum(in_flight.values())
+                due = self._select(subscription, policy, in_flight, batch_messages)
                 if not due or bytes_max <= 0:
-                    if not busy:
+                    if not in_flight:
                         break
                     await wakeup.wait()
                 elif subscription.is_http:
@@ -140,7 +141,7 @@ class Dispatcher:
                     start(subscription, policy, requests)
                     started = len(requests)
                     del requests  # They must not stay in memory while this task waits.
-                    if policy.receives_per_s_max and not abandonment:
+                    if policy.receives_per_s_max and not abandon_reason:
                         await asyncio.sleep(started / policy.receives_per_s_max)
                 else:
                     done = await self._deliver(subscription, policy, due, bytes_max)
@@ -150,28 +151,30 @@ class Dispatcher:
                 self._store.forget_signatures()
 
     def _select(
-        self, subscription: Subscription, policy: DeliveryPolicy, busy: Collection[int], batch_messages: int
+        self, subscription: Subscription, policy: DeliveryPolicy, in_flight: Collection[int], batch_messages: int
     ) -> list[Delivery]:
-        """Returns the deliveries that are due and whose sequences are not `busy`. Requests a wakeup for later ones."""
+        """Returns the due deliveries whose sequences are not `in_flight`. Requests a wakeup for later ones."""
         now_ms = self._store.now_ms()
         if any(predecessor in self._state.subscriptions for predecessor in subscription.predecessors):
             self._wakeups.wake_at(subscription.id, now_ms + PREDECESSOR_POLL_MS)
             return []
 
         def is_idle(delivery: Delivery) -> bool:
-            return delivery.sequence not in busy
+            return delivery.sequence not in in_flight
 
-        fresh = filter(is_idle, self._state.first_attempts(subscription.id))
+        first_attempts = filter(is_idle, self._state.first_attempts(subscription.id))
         if not subscription.is_http:
-            return list(islice(fresh, batch_messages))
-        limit = self._startable_requests(policy, len(busy))
-        retries = list(islice(filter(is_idle, self._state.retries(subscription.id)), limit))  # In order of due time.
+            return list(islice(first_attempts, batch_messages))
+        limit = self._startable_requests(policy, len(in_flight))
+        idle_retries = filter(is_idle, self._state.retries(subscription.id))  # In order of due time.
+        retries = list(islice(idle_retries, limit))
         if retries and retries[0].due_ms > now_ms:
             self._wakeups.wake_at(subscription.id, retries[0].due_ms)
-        if subscription.state != "deleted":
+        if subscription.state != "deleted":  # The retries of a deleted subscription do not wait for their due time.
             retries = list(takewhile(lambda retry: retry.due_ms <= now_ms, retries))
         # Retries and first attempts alternate, so that neither kind starves the other.
-        alternating = filter(None, chain.from_iterable(zip_longest(retries, fresh)))
+        pairs = zip_longest(retries, first_attempts)
+        alternating = filter(None, chain.from_iterable(pairs))
         return list(islice(alternating, limit))
 
     def _startable_requests(self, policy: DeliveryPolicy, running: int) -> int:
@@ -187,13 +190,15 @@ class Dispatcher:
     ) -> int:
         """Sends the first deliveries to a queue or the inbox, records their results, and returns their number.
 
-        It records before it would wait for a full queue again, because a FIFO queue discards the repetition of an
-        unrecorded delivery for only five minutes.
+        It records each accepted part of a batch before it waits for a full queue again, because a FIFO queue
+        deduplicates a repeated delivery for only five minutes.
         """
         outcomes = await self._sender.send_batch(subscription, due, bytes_max)
-        is_ordered = subscription.topic.endswith(".fifo") and self._sender.current(subscription).dead_letter_queue
-        if is_ordered and any(outcome.failure for outcome in outcomes):
-            del outcomes[1:]
+        has_fifo_dead_letters = (
+            subscription.topic.endswith(".fifo") and self._sender.current(subscription).dead_letter_queue
+        )
+        if has_fifo_dead_letters and any(outcome.failure for outcome in outcomes):
+            del outcomes[1:]  # Only the first message becomes a dead letter. The others stay pending.
         attempts, error = await self._resolve(subscription, policy, outcomes)
         await self._record(subscription, attempts, error)
         return len(outcomes)
@@ -220,7 +225,8 @@ class Dispatcher:
             delay_s = policy.delay_s(delivery.retries + 1) if may_retry else None
             if delay_s is not None:
                 self._results.labels("retried").inc()
-                retry = Delivery(delivery.sequence, delivery.retries + 1, self._store.now_ms() + int(delay_s * 1000))
+                due_ms = self._store.now_ms() + int(delay_s * 1000)
+                retry = Delivery(delivery.sequence, delivery.retries + 1, due_ms)
                 attempts.append(Attempt(delivery, retry))
             elif is_notification:
                 undeliverable.append(delivery)
@@ -259,8 +265,10 @@ class Dispatcher:
         while queue := self._sender.current(subscription).dead_letter_queue:
             _, failure = await send(subscription, queue)
             if failure is not None and not failure.is_target_missing:
-                other = replace(subscription, attributes={"RawMessageDelivery": str(not subscription.is_raw).lower()})
-                _, failure = await send(other, queue)
+                opposite_raw = "false" if subscription.is_raw else "true"
+                other_form = replace(subscription, attributes={"RawMessageDelivery": opposite_raw})
+                _, failure = await send(other_form, queue)
+            # A failure is final unless the redrive policy has changed during the request.
             if failure is None or queue == self._sender.current(subscription).dead_letter_queue:
                 return failure
         return DeliveryFailed("there is no dead-letter queue", retryable=False)

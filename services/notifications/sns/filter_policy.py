@@ -34,10 +34,14 @@ class _Position(NamedTuple):
     prefix: str = ""
     """The object's path and a dot, or empty for the root."""
     depth: int = 1
+    """The number of keys in the path of the object's own keys."""
     nesting: int = 1
-    """Unlike `depth`, it also counts `$or`."""
+    """The nesting level, which unlike `depth` also counts `$or` keys."""
     item_keys: tuple[KeyPath, ...] | None = None
-    """The keys that lead here from the outermost nested object that has several keys. None if there is none."""
+    """The keys on the path from the outermost nested object that has several keys, or None outside such an object.
+
+    `{"exists": false}` also matches if one of these keys is absent from some items of an array.
+    """
 
 
 class FilterPolicy:
@@ -75,7 +79,8 @@ class FilterPolicy:
         """Returns the conjunction of an object's keys, and its number of combinations."""
         if not policy:
             raise invalid_policy("Empty objects are not allowed")
-        if position.item_keys is None and position.prefix and len(policy) > 1:
+        is_nested_conjunction = bool(position.prefix) and len(policy) > 1
+        if is_nested_conjunction and position.item_keys is None:
             position = position._replace(item_keys=())
         rules = []
         combinations = 1
@@ -97,9 +102,8 @@ class FilterPolicy:
             parent = position.prefix.removesuffix(".")
             item_keys += (KeyPath(parent, path, is_leaf=not isinstance(value, dict)),)
         if isinstance(value, dict):
-            nested = self._compile_object(
-                value, _Position(f"{path}.", position.depth + 1, position.nesting + 1, item_keys)
-            )
+            child_position = _Position(f"{path}.", position.depth + 1, position.nesting + 1, item_keys)
+            nested = self._compile_object(value, child_position)
             if self.scope == "MessageAttributes":
                 raise ValueError(
                     "Invalid parameter: Filter policy scope MessageAttributes does not support nested filter policy"
@@ -114,8 +118,11 @@ class FilterPolicy:
         if key == "$or" and len(value) > 1 and all(map(_is_branch, value)):
             branch_position = position._replace(nesting=position.nesting + 1)
             branches = [self._compile_object(branch, branch_position) for branch in value]
-            return _any_rule([rule for rule, _ in branches]), sum(count for _, count in branches)
-        return self._compile_patterns(path, value, item_keys or ()), len(value) * position.depth
+            rules = [rule for rule, _ in branches]
+            combinations = sum(count for _, count in branches)
+            return _any_rule(rules), combinations
+        rule = self._compile_patterns(path, value, item_keys or ())
+        return rule, len(value) * position.depth
 
     def _compile_patterns(self, path: str, patterns: list[Any], item_keys: tuple[KeyPath, ...]) -> _Rule:
         """Returns the rule that the values at a path match one of the patterns."""

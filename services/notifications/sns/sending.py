@@ -22,18 +22,18 @@ from services.notifications.sns.retrying import Retries, is_reported
 from services.notifications.sns.store import TopicStore, message_size
 
 RepeatDelivery: TypeAlias = Callable[[str, Callable[[], Awaitable[object]]], Awaitable[None]]
-"""Gets the topic of each delivered message, and a function that delivers it again. Fault rules may call that."""
+"""A hook that receives the topic of each delivered message and a function with which a fault rule can repeat it."""
 
 REQUESTS_BYTES_MAX = 64 << 20
-"""The total size of the requests to queues and HTTP endpoints, beyond which one that is not small waits.
+"""The memory budget of the requests to queues and HTTP endpoints. A large request waits until it has room.
 
 With much more, requests to the brokers would time out, be stored, and be repeated.
 """
 QUEUE_REQUEST_BYTES = 128 << 10
-"""The size that a request to the brokers counts besides its messages, which also limits the number of requests."""
+"""The fixed charge of a request to the brokers, in addition to its messages. It also limits the number of requests."""
 MESSAGE_BYTES = 2000
 ATTRIBUTE_BYTES = 500
-"""The sizes that a message and each of its attributes count besides their text."""
+"""The fixed charges of a message and of each of its attributes, in addition to their text."""
 # The approximate CPU time of each step, which decides when rendering yields to the event loop.
 REQUEST_COST_US = 300
 MESSAGE_COST_US = 50
@@ -67,8 +67,8 @@ class HttpRequest(NamedTuple):
         return MESSAGE_BYTES + len(self.body)
 
 
-class _Item(NamedTuple):
-    """A rendered message."""
+class _RenderedMessage(NamedTuple):
+    """A message with the body that its endpoint receives, and its charge to the memory budget."""
 
     delivery: Delivery
     message: Message
@@ -76,7 +76,7 @@ class _Item(NamedTuple):
     size: int
 
 
-_RenderedT = TypeVar("_RenderedT", _Item, HttpRequest)
+_RenderedT = TypeVar("_RenderedT", _RenderedMessage, HttpRequest)
 
 
 def _detached(error: DeliveryFailed) -> DeliveryFailed:
@@ -109,7 +109,7 @@ class MessageSender:
         self._repeat_delivery = repeat_delivery
         self._budget = ResponseBudget(REQUESTS_BYTES_MAX)
         self._render_lock = asyncio.Lock()
-        """Limits the rendering in one iteration of the event loop, and the batches that the budget has not counted."""
+        """Serializes rendering, which limits the work per loop iteration and the batches that are not yet charged."""
         self._yielder = CooperativeYielder()
         self._inbox_slots = asyncio.Semaphore(INBOX_WRITES_MAX)
 
@@ -130,13 +130,14 @@ class MessageSender:
         sent, failure = await send(due, bytes_max)
         if failure is None and not subscription.topic.endswith(".fifo"):
             for delivery in sent:
-                await self._repeat_delivery(subscription.topic, partial(send, [delivery], 0))
+                send_again = partial(send, [delivery], bytes_max=0)
+                await self._repeat_delivery(subscription.topic, send_again)
         return [Outcome(delivery, failure) for delivery in sent]
 
     async def send_to_queue(
         self, subscription: Subscription, queue: str, due: list[Delivery], bytes_max: int, is_dead_letter: bool = False
     ) -> tuple[list[Delivery], DeliveryFailed | None]:
-        """Returns the first deliveries once the queue has accepted them, or with the reason why it never will."""
+        """Sends a prefix of `due` until the queue accepts or permanently rejects it. Returns it, and the rejection."""
         rendering = await self._rendering(subscription)
         failures = 0
         while True:
@@ -170,7 +171,7 @@ class MessageSender:
     ) -> tuple[list[Delivery], DeliveryFailed | None]:
         """Sends one request to the brokers. Returns its deliveries, and its failure."""
 
-        async def render() -> list[_Item]:
+        async def render() -> list[_RenderedMessage]:
             await self._yielder.record_work(REQUEST_COST_US)
             return await self._render(rendering, due, bytes_max)
 
@@ -206,17 +207,20 @@ class MessageSender:
             size = overhead_bytes + sum(item.size for item in batch)
             if not batch or size <= reserved or self._budget.has_capacity(size):
                 return batch
-            if overhead_bytes + batch[0].size <= SMALL_RESPONSE_BYTES:
+            first_bytes = overhead_bytes + batch[0].size
+            if first_bytes <= SMALL_RESPONSE_BYTES:  # A small request does not wait for the budget.
                 return batch[:1]
             reserved = size
             del batch
 
     async def _store_mail(self, subscription: Subscription, delivery: Delivery) -> Outcome | None:
+        """Adds a message to the inbox. Returns None if the message is no longer stored."""
         rendering = await self._rendering(subscription)
         while True:
             denial = await self._denial(subscription)  # It can wait for kv, so it holds no slot.
             async with self._inbox_slots:
-                if not (items := await self._render(rendering, [delivery], 0)):
+                items = await self._render(rendering, [delivery], bytes_left=0)
+                if not items:
                     return None
                 _, message, body, _ = items.pop()
                 is_notification = message.type == "Notification"
@@ -228,7 +232,7 @@ class MessageSender:
                     mail_id = f"{message.id}.{subscription.id}"
                     await self._store.store_mail(mail_id, subscription.endpoint, subject, body)
                     return Outcome(delivery, None, is_notification)
-                del message, body
+                del message, body  # The grant was revoked meanwhile. The next check can wait, so free the message.
 
     async def prepare_requests(
         self, subscription: Subscription, due: list[Delivery], bytes_max: int
@@ -249,7 +253,7 @@ class MessageSender:
         return await self._render_within_budget(render)
 
     async def post(self, subscription: Subscription, request: HttpRequest, abandonment: str) -> Outcome:
-        """Sends a request to an HTTP endpoint, or fails it with `abandonment` if that is not empty."""
+        """Sends a request to an HTTP endpoint. If `abandonment` is not empty, the request fails with that reason."""
         url, credentials = split_credentials(subscription.endpoint)
         headers = []
         if credentials:
@@ -288,9 +292,9 @@ class MessageSender:
         base_url = self._public_url or subscription.base_url
         return Rendering(subscription, base_url, signer, links_have_token=self._store.access is not None)
 
-    async def _render(self, rendering: Rendering, due: list[Delivery], bytes_left: int) -> list[_Item]:
+    async def _render(self, rendering: Rendering, due: list[Delivery], bytes_left: int) -> list[_RenderedMessage]:
         """Returns the messages of the first deliveries that fit into `bytes_left`, and at least one."""
-        items: list[_Item] = []
+        items: list[_RenderedMessage] = []
         for delivery in due:
             if (message := self.state.message(delivery.sequence)) is None:
                 continue
@@ -303,7 +307,7 @@ class MessageSender:
             bytes_left -= size
             if items and bytes_left < 0:
                 break
-            items.append(_Item(delivery, message, body, MESSAGE_BYTES + size))
+            items.append(_RenderedMessage(delivery, message, body, MESSAGE_BYTES + size))
         return items
 
     def _is_replaced(self, subscription: Subscription, queue: str, *, is_dead_letter: bool) -> bool:
@@ -342,7 +346,9 @@ class MessageSender:
             directory = access.directory
             if not await self._store.are_users_current():
                 await self._retries.wait(USERS_RETRY_S)
-            elif access.directory is directory and self.current(subscription) is checked:
-                delivery_denial(access, checked, is_dead_letter=is_dead_letter, audits=True)  # The denial is final.
+                continue
+            is_unchanged = access.directory is directory and self.current(subscription) is checked
+            if is_unchanged:  # The denial is final, so it is evaluated again for the audit log.
+                delivery_denial(access, checked, is_dead_letter=is_dead_letter, audits=True)
                 return DeliveryFailed(reason, retryable=False)
         return None

@@ -48,8 +48,14 @@ _is_topic_text = re.compile(
 _is_size = re.compile(r"[0-9]{4,7}").fullmatch
 is_queue_arn = re.compile(r"arn:[a-z-]+:sqs:[a-z0-9-]*:[0-9]*:[A-Za-z0-9_-]{1,80}(\.fifo)?").fullmatch
 DEFAULT_ACTIONS = (
-    *("GetTopicAttributes", "SetTopicAttributes", "AddPermission", "RemovePermission", "DeleteTopic", "Subscribe"),
-    *("ListSubscriptionsByTopic", "Publish"),
+    "GetTopicAttributes",
+    "SetTopicAttributes",
+    "AddPermission",
+    "RemovePermission",
+    "DeleteTopic",
+    "Subscribe",
+    "ListSubscriptionsByTopic",
+    "Publish",
 )
 
 
@@ -88,6 +94,7 @@ def topic_attributes(topic: Topic, changes: Mapping[str, str], *, is_creation: b
             attributes[name] = check_topic_policy(value) if name == "DeliveryPolicy" else value
         except ValueError as error:
             raise _prefixed(error, is_creation=is_creation) from error
+    # An empty value and "false" mean that an attribute is not set, except in the free text of DisplayName.
     return {name: value for name, value in attributes.items() if value not in ("", "false") or name == "DisplayName"}
 
 
@@ -134,14 +141,16 @@ def subscription_attributes(
     attributes = {**subscription.attributes, **changes}
     try:
         for name, value in changes.items():
-            if not _check_subscription_attribute(subscription, name, value):
+            differs_from_default = _check_subscription_attribute(subscription, name, value)
+            if not differs_from_default:
                 del attributes[name]
             elif name == "RawMessageDelivery":
                 attributes[name] = "true"
             elif name == "DeliveryPolicy":
                 attributes[name] = check_subscription_policy(value)
         if policy := attributes.get("FilterPolicy"):
-            FilterPolicy(policy, attributes.get("FilterPolicyScope", "MessageAttributes"))
+            scope = attributes.get("FilterPolicyScope", "MessageAttributes")
+            FilterPolicy(policy, scope)  # Compiling the policy validates it.
     except ValueError as error:
         raise _prefixed(error, is_creation=is_creation) from error
     return attributes
@@ -171,9 +180,11 @@ def _check_subscription_attribute(subscription: Subscription, name: str, value: 
         case "RawMessageDelivery":
             if value.lower() not in _BOOLEAN:
                 raise ValueError(f"RawMessageDelivery: Invalid value [{value[:100]}]. Must be true or false.")
-            if value.lower() == "true" and not (subscription.is_http or subscription.protocol == "sqs"):
+            is_raw = value.lower() == "true"
+            supports_raw = subscription.is_http or subscription.protocol == "sqs"
+            if is_raw and not supports_raw:
                 raise ValueError(f"Delivery protocol [{subscription.protocol}] does not support raw message delivery.")
-            return value.lower() == "true"
+            return is_raw
         case "FilterPolicyScope":
             if value not in ("MessageAttributes", "MessageBody"):
                 choices = "Please use either MessageBody or MessageAttributes"

@@ -4,7 +4,8 @@
 |---|---|
 | `t` NAME, `s` ID | a `Topic`, a `Subscription` |
 | `r` PATH | a `Resource` |
-| `m` SEQUENCE, `n` SEQUENCE | a `Message`, and the number of its pending deliveries with its size |
+| `m` SEQUENCE | a `Message` |
+| `n` SEQUENCE | the number of the message's pending deliveries, and its size |
 | `z` | a counter of the size of all messages |
 | `d` ID DUE_MS SEQUENCE | a pending `Delivery` of a subscription |
 | `b` ID | the subscription's `Backlog` |
@@ -51,9 +52,10 @@ MESSAGE_BYTES = b"z"
 DEFINITION_BYTES_MAX = 32 << 20
 """The maximum total size of the topics, subscriptions and resources. Each counts as at least RECORD_BYTES_MIN."""
 SHARE_BYTES_MAX = 8 << 20
-"""The maximum size of one user's topics and subscriptions, and of all resources. The root key has no share."""
+"""The maximum size of a share: one user's topics and subscriptions, or all resources. The root key has no share."""
 RECORD_BYTES_MIN = 1024
 DELIVERY_BYTES = 64
+"""The approximate stored size of a pending delivery."""
 
 
 class Backlog(Struct, array_like=True, gc=False):
@@ -61,8 +63,9 @@ class Backlog(Struct, array_like=True, gc=False):
 
     pending: int = 0
     first_sequence: int = 0
+    """A lower bound of the first attempts' sequences. Scans start at it, and so skip older tombstones."""
     first_due_ms: int = 1
-    """Lower bounds of the first attempts and of the retries. Scans start at them, and so skip older tombstones."""
+    """A lower bound of the retries' due times. It is at least 1, because first attempts are stored under 0."""
     discarded: int = 0
     error: str = ""
 
@@ -75,9 +78,14 @@ def _decode(data: bytes, kind: type[T]) -> T:
 
 def _size(record: _Definition | None) -> int:
     """Returns the space that a record takes. An HTTP subscription reserves space for its `topic_policy`."""
+    if record is None:
+        return 0
     if isinstance(record, Subscription) and record.is_http:
-        return max(RECORD_BYTES_MIN, len(encode(replace(record, topic_policy=""))) + EFFECTIVE_POLICY_BYTES_MAX)
-    return 0 if record is None else max(RECORD_BYTES_MIN, len(encode(record)))
+        without_policy = replace(record, topic_policy="")
+        size = len(encode(without_policy)) + EFFECTIVE_POLICY_BYTES_MAX
+    else:
+        size = len(encode(record))
+    return max(RECORD_BYTES_MIN, size)
 
 
 def _share(record: _Definition) -> str:
@@ -157,13 +165,17 @@ class SnsState(RecordState):
     def first_attempts(self, subscription_id: str) -> Iterator[Delivery]:
         """Returns the deliveries that have no failed attempt, in the order of publication."""
         first = self.backlogs[subscription_id].first_sequence
-        rows = self.scan(_delivery_key(subscription_id, 0, first), _delivery_key(subscription_id, 1, 0))
+        start = _delivery_key(subscription_id, due_ms=0, sequence=first)
+        end = _delivery_key(subscription_id, due_ms=1, sequence=0)
+        rows = self.scan(start, end)
         return (_decode(value, Delivery) for _, value in rows)
 
     def retries(self, subscription_id: str) -> Iterator[Delivery]:
-        """Returns the other deliveries, earliest first."""
+        """Returns the deliveries that have a failed attempt, in the order of their due times."""
         first_ms = self.backlogs[subscription_id].first_due_ms
-        rows = self.scan(_delivery_key(subscription_id, first_ms, 0), DELIVERY + subscription_id.encode() + b"\xff")
+        start = _delivery_key(subscription_id, due_ms=first_ms, sequence=0)
+        end = DELIVERY + subscription_id.encode() + b"\xff"
+        rows = self.scan(start, end)
         return (_decode(value, Delivery) for _, value in rows)
 
     # For commands

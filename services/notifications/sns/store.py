@@ -36,11 +36,11 @@ if TYPE_CHECKING:
 INLINE_FILTER_BYTES_MAX = 32 << 10
 """The estimated work above which a thread compiles and evaluates the filter policies, in bytes that they read."""
 TURN_BYTES_MAX = 4 << 20
-"""The work after which a request gives its thread to the next one, and ends if it has been cancelled."""
+"""The work in one turn. After a turn, a request releases its thread, and ends if it has been cancelled."""
 LONG_MATCHES_MAX = 8
-"""The number of requests that keep their parsed messages between turns."""
+"""The number of slots for requests that need several turns. A request keeps its parsed messages only in a slot."""
 TURNS_PER_SLOT = 16
-"""The number of turns after which such a request frees its parsed messages, and waits behind the others."""
+"""The number of turns after which a request frees its parsed messages, releases its slot and queues again."""
 _POLICY_OVERHEAD_BYTES = 256
 FILTER_THREADS_MAX = 3
 """The threads that evaluate filter policies. The pool has at least nine, and password checks need one."""
@@ -65,9 +65,8 @@ def invalid(reason: str) -> ValueError:
 
 def message_size(message: Message) -> int:
     """Returns the number of bytes that count toward a topic's maximum message size."""
-    return sum(len(text.encode()) for text in (message.text, *message.texts.values())) + attributes_size(
-        message.attributes
-    )
+    text_bytes = sum(len(text.encode()) for text in (message.text, *message.texts.values()))
+    return text_bytes + attributes_size(message.attributes)
 
 
 @dataclass
@@ -115,7 +114,7 @@ class TopicStore:
         return message
 
     async def read_for_listing(self) -> SnsState:
-        """Returns the current state in an iteration of the event loop of its own, unlike reads that share a barrier."""
+        """Returns the current state. Concurrent callers resume in separate iterations of the event loop."""
         state = await self.shard.read()
         await self._listings.wait_for_turn()
         return state
@@ -147,7 +146,8 @@ class TopicStore:
         self, publications: list[Publication], subscriptions: list[Subscription], size: int
     ) -> None:
         """Runs `_match` on the event loop if it is quick, and otherwise in threads."""
-        take_turn = partial(next, _match(publications, subscriptions, size), False)
+        turns = _match(publications, subscriptions, size)
+        take_turn = partial(next, turns, False)  # Returns whether work remains.
         work = 0
         for subscription in subscriptions:
             if text := subscription.attributes.get("FilterPolicy"):
@@ -175,7 +175,9 @@ class TopicStore:
 
         async with self._signer_lock:
             while self._signer is None:
-                if (key := (await self.shard.read()).load(SIGNING_KEY, bytes)) is None:
+                state = await self.shard.read()
+                key = state.load(SIGNING_KEY, bytes)
+                if key is None:
                     key = await asyncio.get_running_loop().run_in_executor(None, generate_key)
                     await self.shard.propose(SetSigningKey(key))
                 else:
@@ -191,8 +193,11 @@ class TopicStore:
 def _prepare(topic: Topic, message: Message) -> Publication:
     """Returns a publication that has no subscriptions yet."""
     message = _complete(topic, message)
-    is_per_group = topic.attributes.get("FifoThroughputScope") == "MessageGroup"
-    key = message.deduplication_id and f"{message.group if is_per_group else ''} {message.deduplication_id}"
+    key = ""
+    if message.deduplication_id:
+        is_per_group = topic.attributes.get("FifoThroughputScope") == "MessageGroup"
+        scope = message.group if is_per_group else ""
+        key = f"{scope} {message.deduplication_id}"
     return Publication(message, [], key)
 
 
@@ -208,7 +213,8 @@ def _complete(topic: Topic, message: Message) -> Message:
                 "explicitly"
             )
         texts = chain([message.text], *sorted(message.texts.items()))
-        deduplication_id = sha256(b"\xff".join(map(str.encode, texts))).hexdigest()  # UTF-8 does not use this byte.
+        content = b"\xff".join(map(str.encode, texts))  # UTF-8 does not use this byte.
+        deduplication_id = sha256(content).hexdigest()
     if deduplication_id and not topic.is_fifo:
         raise invalid(
             "MessageDeduplicationId Reason: The request includes MessageDeduplicationId parameter that is not valid "
@@ -237,7 +243,7 @@ def _match(publications: list[Publication], subscriptions: list[Subscription], s
                 publication.subscription_ids.append(subscription.id)
             continue
         if work > TURN_BYTES_MAX:
-            if turns % TURNS_PER_SLOT == 0:
+            if turns % TURNS_PER_SLOT == 0:  # The request is about to wait for a slot.
                 documents.clear()
             work = 0
             turns += 1
