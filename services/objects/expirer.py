@@ -25,8 +25,8 @@ SCANS_PER_DAY = 24
 PAGE_ROWS = 1000
 CONCURRENT_DELETIONS = 50
 NULL_VERSION_AGE_MS_MIN = 15_000
-"""Minimum age for expiring an object version with the ID `null`. The next write reuses that ID, so only timestamps tell
-them apart. No write takes this long, so any write with the same timestamp is listed.
+"""Minimum age for expiring an object version with the ID `null`. The next write reuses that ID, so only timestamps
+distinguish the two. No write takes this long, so any write with the same timestamp is listed.
 """
 _IGNORED_ERRORS = frozenset({
     ErrorCode.ACCESS_DENIED,  # The version is locked.
@@ -63,15 +63,21 @@ class LifecycleExpirer:
 
     async def _scan_shard(self, number: int) -> None:
         after = ""
-        while buckets := await self._metadata.query_number(number, ListBuckets(owner="", after=after), fresh=False):
+        while True:
+            buckets = await self._metadata.query_number(number, ListBuckets(owner="", after=after), fresh=False)
+            if not buckets:
+                return
             for bucket in buckets:
                 if SETTING in bucket.settings and self._leads(number):
-                    with job_item("lifecycle rules", bucket.name):
-                        try:
-                            await self._expire_bucket(bucket)
-                        except S3Error as error:  # Retried in the next round.
-                            _log.warning("lifecycle scan failed", extra={"bucket": bucket.name, "error": str(error)})
+                    await self._scan_bucket(bucket)
             after = buckets[-1].name
+
+    async def _scan_bucket(self, bucket: Bucket) -> None:
+        with job_item("lifecycle rules", bucket.name):
+            try:
+                await self._expire_bucket(bucket)
+            except S3Error as error:  # Retried in the next round.
+                _log.warning("lifecycle scan failed", extra={"bucket": bucket.name, "error": str(error)})
 
     async def _expire_bucket(self, bucket: Bucket) -> None:
         now_ms = int(self._clock.wall_s() * 1000)
@@ -88,13 +94,13 @@ class LifecycleExpirer:
             expired = list(expiry.expired_versions(page.versions))
             if not page.next_key:
                 expired += expiry.finish()
-            deleted += await self._propose_all(
-                [
-                    _delete_command(page.bucket, each, now_ms)
-                    for each in expired
-                    if each.version.id != NULL_VERSION or each.version.modified_ms < now_ms - NULL_VERSION_AGE_MS_MIN
-                ]
-            )
+            deletions = []
+            for candidate in expired:
+                is_recent = candidate.version.modified_ms >= now_ms - NULL_VERSION_AGE_MS_MIN
+                if candidate.version.id == NULL_VERSION and is_recent:
+                    continue
+                deletions.append(_delete_command(page.bucket, candidate, now_ms))
+            deleted += await self._propose_all(deletions)
             if not page.next_key:
                 break
             key = page.next_key
@@ -115,12 +121,11 @@ class LifecycleExpirer:
             page = await self._metadata.query(query)
             if not _has_same_rules(page.bucket, bucket):
                 return aborted
-            aborted += await self._propose_all(
-                [
-                    AbortUpload(bucket=bucket.name, key=each.key, upload=each.id, aborted_ms=now_ms)
-                    for each in expiry.expired_uploads(page.uploads)
-                ]
-            )
+            aborts = [
+                AbortUpload(bucket=bucket.name, key=expired.key, upload=expired.id, aborted_ms=now_ms)
+                for expired in expiry.expired_uploads(page.uploads)
+            ]
+            aborted += await self._propose_all(aborts)
             if not page.next_key:
                 return aborted
             key = page.next_key
@@ -128,11 +133,12 @@ class LifecycleExpirer:
 
     async def _propose_all(self, commands: Sequence[Command[ResultT]]) -> int:
         """Applies the commands in concurrent batches. Returns the number that succeeded. Raises S3Error."""
-        done = 0
+        succeeded = 0
         for first in range(0, len(commands), CONCURRENT_DELETIONS):
-            together = commands[first : first + CONCURRENT_DELETIONS]
-            done += sum(await asyncio.gather(*map(self._try_propose, together)))
-        return done
+            batch = commands[first : first + CONCURRENT_DELETIONS]
+            results = await asyncio.gather(*map(self._try_propose, batch))
+            succeeded += results.count(True)
+        return succeeded
 
     async def _try_propose(self, command: Command[ResultT]) -> bool:
         try:
@@ -151,7 +157,8 @@ def _has_same_rules(current: Bucket, scanned: Bucket) -> bool:
 
 def _delete_command(bucket: Bucket, expired: ExpiredVersion, now_ms: int) -> Command[DeleteResult]:
     version = expired.version
-    has_own_id = not expired.is_present and version.id != NULL_VERSION
+    # Unless the deletion names a unique version ID, a condition protects a newer version.
+    has_unique_id = not expired.is_present and version.id != NULL_VERSION
     unchanged = WriteCondition(matches=version.etag, size=version.size, modified_ms=version.modified_ms)
     delete = DeleteObject(
         bucket=bucket.name,
@@ -159,7 +166,7 @@ def _delete_command(bucket: Bucket, expired: ExpiredVersion, now_ms: int) -> Com
         version_id=None if expired.is_present else version.id,
         deleted_ms=now_ms,
         owner=bucket.owner,
-        condition=ALWAYS if has_own_id else unchanged,
+        condition=ALWAYS if has_unique_id else unchanged,
     )
     if configuration.SETTING not in bucket.settings:
         return delete

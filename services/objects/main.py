@@ -70,6 +70,7 @@ SHARDS_DIRECTORY = "metadata"
 DATA_BYTES_MAX = 128 << 20
 """The memory limit in bytes for object data in flight between clients and drives."""
 UNUSED = {DriveState.DRAINING: "is draining", DriveState.GONE: "is marked gone: remove it, or set it active again"}
+"""The notice for a local drive in each state in which it receives no new data."""
 
 
 class ObjectsService(PlacedService[ObjectsConfig]):
@@ -127,15 +128,19 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         await super().open()
         self.data.readers.has_recent_backup = self._has_recent_backup
         disk = self.process.runtime.disk
+        shard_directories: Sequence[str] = ()
+        if await disk.exists(SHARDS_DIRECTORY):
+            shard_directories = await disk.list(SHARDS_DIRECTORY)
         self._shard_count = ShardCountCheck(
             self.config.objects.shards,
-            await disk.list(SHARDS_DIRECTORY) if await disk.exists(SHARDS_DIRECTORY) else (),
+            shard_directories,
             lambda: {member.name: self.channel(member.id) for member in self.identity.others},
         )
         self._shard_count.register_rpc(self.internal_port.server)
         members = self._metadata_members()
         if self.identity.member in members:
-            self._metadata = self.replicas = await self._open_replicas()
+            self.replicas = await self._open_replicas()
+            self._metadata = self.replicas
             serve_state(self.internal_port.server, NAME, ShardState, self.replicas)
         else:
             # This node must also reject the removal of a metadata node, before it drains that node's drives.
@@ -241,7 +246,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
             )
             for number in range(replicas.shard_count)
         ]
-        lost = DriveMonitor(
+        monitor = DriveMonitor(
             replicas,
             self.drives,
             clock,
@@ -250,7 +255,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
             self._shard_count.has_all_shards,
         )
         scope.spawn(repairs.run(), name="repairs")
-        spawn_job(scope, "drive monitor", lost.run)
+        spawn_job(scope, "drive monitor", monitor.run)
         for scanner in self._scanners:
             spawn_job(scope, "repair scan", scanner.run)
         RepairMetrics(self.process.metrics, repairs, self._scanners, scrubbers)
@@ -303,7 +308,8 @@ class ObjectsService(PlacedService[ObjectsConfig]):
     def _may_send(self, user: User | None, target: Target) -> bool:
         if self.process.users is None or (user is not None and user.is_root):
             return True
-        return may_send(self.process.users.access, user.principal if isinstance(user, SharedUser) else None, target)
+        principal = user.principal if isinstance(user, SharedUser) else None
+        return may_send(self.process.users.access, principal, target)
 
     async def _refresh_drives(self) -> None:
         assert self._metadata is not None
@@ -318,7 +324,8 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         self._reports.add(blob.id)
 
     def checks(self) -> list[Check]:
-        takes_data = bool(self.drives.choose_drives(0, self._redundancy)[1])
+        _, chosen_drives = self.drives.choose_drives(0, self._redundancy)
+        takes_data = bool(chosen_drives)
         is_storing_root = self._root_user_task is not None and not self._root_user_task.done()
         checks = list(super().checks())
         if is_storing_root:
@@ -329,28 +336,28 @@ class ObjectsService(PlacedService[ObjectsConfig]):
 
     def notices(self) -> list[str]:
         unused = [
-            f"drive {each.number} ({self._roster.directories[each.number]}) {UNUSED[each.state]}"
-            for each in self.drives.drive_records
-            if each.state in UNUSED and each.number in self._roster.directories
+            f"drive {drive.number} ({self._roster.directories[drive.number]}) {UNUSED[drive.state]}"
+            for drive in self.drives.drive_records
+            if drive.state in UNUSED and drive.number in self._roster.directories
         ]
         failing = [
             (drive.directory, drive.failure) for drive in self._roster.open_drives() if drive.failure is not None
         ]
         endangered = [scanner.status_message for scanner in self._scanners if scanner.status_message]
-        lacking = sum(scanner.unrepairable_count for scanner in self._scanners)
+        unrepairable = sum(scanner.unrepairable_count for scanner in self._scanners)
         failed = sum(scanner.failed_count for scanner in self._scanners)
         notices = [
             *super().notices(),
             *unused,
-            *(f"drive {each.number} is also on {each.node}: remove one copy" for each in self._roster.duplicates),
+            *(f"drive {drive.number} is also on {drive.node}: remove one copy" for drive in self._roster.duplicates),
             *(f"{directory} cannot be opened: {error}" for directory, error in self._roster.open_errors.items()),
             *(f"{directory} rejects writes: {reason}" for directory, reason in failing),
             *endangered,
         ]
         if failed:
             notices.append(f"{failed} blobs could not be repaired: see the log")
-        if lacking:
-            notices.append(f"{lacking} blobs have reduced redundancy: add a drive")
+        if unrepairable:
+            notices.append(f"{unrepairable} blobs have reduced redundancy: add a drive")
         return notices
 
     async def finish(self) -> None:

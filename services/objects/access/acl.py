@@ -59,11 +59,14 @@ class AccessControlList:
 
     def allows(self, user: User | None, permission: int, *, ignores_public: bool = False) -> bool:
         """Returns whether `user` (None for anonymous) has the permission."""
-        of = self._permissions.get
-        granted = 0 if user is None else of(user.id, 0)
+        granted = 0
+        if user is not None:
+            granted = self._permissions.get(user.id, 0)
         if not ignores_public:
-            granted |= of(ALL_USERS, 0) | (0 if user is None else of(AUTHENTICATED_USERS, 0))
-        return granted & permission == permission
+            granted |= self._permissions.get(ALL_USERS, 0)
+            if user is not None:
+                granted |= self._permissions.get(AUTHENTICATED_USERS, 0)
+        return (granted & permission) == permission
 
 
 def encode(grants: Sequence[Grant]) -> bytes:
@@ -95,13 +98,17 @@ _FOR_BUCKET_OWNER = {"bucket-owner-read": Permission.READ, "bucket-owner-full-co
 
 def canned_acl(name: str, owner: str, bucket_owner: str) -> bytes:
     """Returns the encoded form of a canned ACL. Raises S3Error (InvalidArgument) for an unknown name."""
+    grants: tuple[Grant, ...] = ()
     if name in _FOR_BUCKET_OWNER:
-        grants: tuple[Grant, ...] = () if owner == bucket_owner else (Grant(bucket_owner, _FOR_BUCKET_OWNER[name]),)
+        if owner != bucket_owner:
+            grants = (Grant(bucket_owner, _FOR_BUCKET_OWNER[name]),)
     elif name in _CANNED:
         grants = _CANNED[name]
     else:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, ArgumentName="x-amz-acl", ArgumentValue=name)
-    return encode((*grants, Grant(owner, Permission.FULL_CONTROL))) if grants else b""
+    if not grants:
+        return b""  # A private ACL.
+    return encode((*grants, Grant(owner, Permission.FULL_CONTROL)))
 
 
 _GRANT_HEADERS = {
@@ -129,17 +136,19 @@ def acl_from_headers(headers: Mapping[str, str], owner: str, bucket_owner: str, 
         return None if name is None else canned_acl(name, owner, bucket_owner)
     if name is not None:
         raise S3Error(ErrorCode.INVALID_REQUEST, "Specifying both Canned ACLs and Header Grants is not allowed")
-    known = _GranteeResolver(users)
+    resolver = _GranteeResolver(users)
     grants: list[Grant] = []
     for header, permission in _GRANT_HEADERS.items():
         value = headers.get(header, "")
         position = 0
         while position < len(value):
-            found = _GRANTEE.match(value, position)
-            if found is None:
+            match = _GRANTEE.match(value, position)
+            if match is None:
                 raise S3Error(ErrorCode.INVALID_ARGUMENT, ArgumentName=header, ArgumentValue=value)
-            position = found.end()
-            grants.append(Grant(known.resolve(found[1].lower(), found[2] or (found[3] or "").rstrip()), permission))
+            position = match.end()
+            kind, quoted, unquoted = match.groups(default="")
+            grantee = resolver.resolve(kind.lower(), quoted or unquoted.rstrip())
+            grants.append(Grant(grantee, permission))
     return encode(grants)
 
 
@@ -150,24 +159,24 @@ def from_document(document: bytes, owner: str, users: Sequence[User]) -> bytes:
     UnresolvableGrantByEmailAddress; AccessDenied for another owner.
     """
     policy = parse(document, "AccessControlPolicy")
-    named = policy.find("Owner")
+    owner_element = policy.find("Owner")
     grants = policy.find("AccessControlList")
-    if named is None or grants is None:
+    if owner_element is None or grants is None:
         raise S3Error(ErrorCode.MALFORMED_ACL_ERROR)
-    if named.child_text("ID") != owner:
+    if owner_element.child_text("ID") != owner:
         raise S3Error(ErrorCode.ACCESS_DENIED)
-    known = _GranteeResolver(users)
-    return encode([_read_grant(grant, known) for grant in grants.find_all("Grant")])
+    resolver = _GranteeResolver(users)
+    return encode([_read_grant(grant, resolver) for grant in grants.find_all("Grant")])
 
 
-def _read_grant(grant: Element, known: "_GranteeResolver") -> Grant:
+def _read_grant(grant: Element, resolver: "_GranteeResolver") -> Grant:
     grantee = grant.find("Grantee")
     permission = Permission.__members__.get(grant.child_text("Permission") or "")
     if grantee is not None and permission is not None:
         for element, kind in (("ID", "id"), ("URI", "uri"), ("EmailAddress", "emailaddress")):
             value = grantee.child_text(element)
             if value is not None:
-                return Grant(known.resolve(kind, value), permission)
+                return Grant(resolver.resolve(kind, value), permission)
     raise S3Error(ErrorCode.MALFORMED_ACL_ERROR)
 
 
@@ -183,8 +192,11 @@ class _GranteeResolver:
             if value.lower() not in self._emails:
                 raise S3Error(ErrorCode.UNRESOLVABLE_GRANT_BY_EMAIL_ADDRESS)
             return self._emails[value.lower()]
-        if value not in (_GROUPS if kind == "uri" else self._ids):
-            raise S3Error(ErrorCode.INVALID_ARGUMENT, "Invalid group uri" if kind == "uri" else "Invalid id")
+        if kind == "uri":
+            if value not in _GROUPS:
+                raise S3Error(ErrorCode.INVALID_ARGUMENT, "Invalid group uri")
+        elif value not in self._ids:
+            raise S3Error(ErrorCode.INVALID_ARGUMENT, "Invalid id")
         return value
 
 
@@ -192,8 +204,8 @@ def to_document(acl: AccessControlList, owner: str, users: Sequence[User]) -> by
     """Renders the AccessControlPolicy response of GetBucketAcl and GetObjectAcl."""
     names = {user.id: user.name for user in users}
 
-    def user_elements(of: str) -> list[tuple[str, Content]]:
-        return [("ID", of), ("DisplayName", names.get(of, ""))]
+    def user_elements(user_id: str) -> list[tuple[str, Content]]:
+        return [("ID", user_id), ("DisplayName", names.get(user_id, ""))]
 
     def grant_element(grant: Grant) -> tuple[str, Content]:
         is_group = grant.grantee in _GROUPS

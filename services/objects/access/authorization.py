@@ -56,11 +56,8 @@ _OBJECT_ACL_ACTIONS = {
 def authorize(request: AccessRequest) -> None:
     """Raises S3Error (AccessDenied) unless the request is allowed."""
     version = request.version
-    if (
-        request.key is None
-        or request.action in BUCKET_ACL_ACTIONS
-        or (version is not None and not version.is_delete_marker)
-    ):
+    object_exists = version is not None and not version.is_delete_marker
+    if request.key is None or request.action in BUCKET_ACL_ACTIONS or object_exists:
         if not is_allowed(request):
             raise _denial_of(request)
     elif not can_reveal_missing_key(request) or is_denied_by_policy(request):
@@ -74,8 +71,10 @@ def authorize(request: AccessRequest) -> None:
 
 def _denial_of(request: AccessRequest) -> S3Error:
     error = S3Error.access_denied(request.action, request.bucket.name, request.key)
-    if request.action in ("s3:ListBucket", "s3:ListBucketVersions") and (prefix := request.query.get("prefix")):
-        error.denial += f"/{prefix}*"
+    if request.action in ("s3:ListBucket", "s3:ListBucketVersions"):
+        prefix = request.query.get("prefix")
+        if prefix:
+            error.denial += f"/{prefix}*"
     if is_denied_by_policy(request):
         error.denial += " (denied by a policy)"
     elif is_explicitly_denied(request):
@@ -89,24 +88,26 @@ def is_allowed(request: AccessRequest) -> bool:
     bucket = request.bucket
     if user is not None and user.is_root:
         return True
-    granted = user.evaluate(request) if isinstance(user, SharedUser) else PolicyVerdict.SILENT
-    if granted is PolicyVerdict.DENIED:
+    user_verdict = user.evaluate(request) if isinstance(user, SharedUser) else PolicyVerdict.SILENT
+    if user_verdict is PolicyVerdict.DENIED:
         return False
     document = bucket.settings.get(POLICY)
-    if document is None and granted is PolicyVerdict.ALLOWED:
+    if document is None and user_verdict is PolicyVerdict.ALLOWED:
         return True
     owner = _resource_owner(request)
     is_owner = user is not None and user.id == owner
-    if document is not None and not (is_owner and request.action in _POLICY_ACTIONS):
+    is_owner_managing_policy = is_owner and request.action in _POLICY_ACTIONS
+    if document is not None and not is_owner_managing_policy:
         policy = parse_stored_policy(document, bucket.name)
         verdict = policy.evaluate(request)
         if verdict is PolicyVerdict.DENIED:
             return False
         # A bucket policy cannot grant access to objects of other owners.
-        is_given = verdict is PolicyVerdict.ALLOWED and owner == bucket.owner
-        if is_given and not (policy.is_public and public_access_block_of(bucket).restrict_public_buckets):
-            return True
-    return is_owner or granted is PolicyVerdict.ALLOWED or _is_granted_by_acl(request, owner)
+        if verdict is PolicyVerdict.ALLOWED and owner == bucket.owner:
+            is_blocked = policy.is_public and public_access_block_of(bucket).restrict_public_buckets
+            if not is_blocked:
+                return True
+    return is_owner or user_verdict is PolicyVerdict.ALLOWED or _is_granted_by_acl(request, owner)
 
 
 def is_explicitly_denied(request: AccessRequest) -> bool:
@@ -127,9 +128,9 @@ def applicable_policies(user: User | None, bucket: Bucket) -> tuple[Policy, ...]
     """Returns the user's policies and the bucket's policy. No policy applies to root."""
     if user is not None and user.is_root:
         return ()
-    own = user.policies if isinstance(user, SharedUser) else ()
+    user_policies = user.policies if isinstance(user, SharedUser) else ()
     document = bucket.settings.get(POLICY)
-    return own if document is None else (*own, parse_stored_policy(document, bucket.name))
+    return user_policies if document is None else (*user_policies, parse_stored_policy(document, bucket.name))
 
 
 def can_reveal_missing_key(request: AccessRequest) -> bool:

@@ -28,6 +28,7 @@ class NullCondition:
 
     key: str
     is_expected: bool
+    """Whether the condition holds if the key is present. The policy's value is then `false`."""
     is_lowercase: bool
     """Whether the policy's value is in lowercase, which release 0.4 requires."""
 
@@ -56,23 +57,26 @@ class ComparisonCondition:
 
     @property
     def holds_without_key(self) -> bool:
-        return self.quantifier == "ForAllValues" if self.quantifier else self.is_optional or self.is_negated
+        if self.quantifier:
+            return self.quantifier == "ForAllValues"
+        return self.is_optional or self.is_negated
 
     def evaluate(self, request: AccessRequest) -> bool:
-        found = request.condition_values(self.key)
-        if found is None:
+        request_values = request.condition_values(self.key)
+        if request_values is None:
             return self.holds_without_key
         if self.key.lower() in IDENTITY_KEYS:
-            return any(self._matches(value, request) for value in found) != self.is_negated
-        matches = (self._matches(value, request) != self.is_negated for value in found)
+            # The values are equivalent spellings of one identity, so one match decides.
+            return any(self._matches(value, request) for value in request_values) != self.is_negated
+        matches = (self._matches(value, request) != self.is_negated for value in request_values)
         return any(matches) if self.quantifier == "ForAnyValue" else all(matches)
 
-    def _matches(self, found: str, request: AccessRequest) -> bool:
+    def _matches(self, request_value: str, request: AccessRequest) -> bool:
         tests: Iterable[ValuePredicate] | None = self.tests
         if tests is None:
-            values = (substitute_variables(value, request, found) for value in self.values)
+            values = (substitute_variables(value, request, request_value) for value in self.values)
             tests = (self._make_predicate(value) for value in values if value is not None)
-        return any(_matches_or_false(test, found) for test in tests)
+        return any(_matches_or_false(test, request_value) for test in tests)
 
     def _make_predicate(self, value: str) -> ValuePredicate:
         """Returns a predicate for a policy value with its variables substituted. An invalid value matches nothing."""
@@ -92,18 +96,24 @@ def _matches_or_false(test: ValuePredicate, value: str) -> bool:
 def parse_condition(name: str, key: str, values: tuple[str, ...]) -> NullCondition | ComparisonCondition:
     """Builds a condition. Raises ValueError for an unknown operator or an invalid value."""
     if name == "Null":
-        if len(values) != 1 or (value := values[0].lower()) not in ("true", "false"):
+        if len(values) != 1:
+            raise ValueError(name)
+        value = values[0].lower()
+        if value not in ("true", "false"):
             raise ValueError(name)
         return NullCondition(key, is_expected=value == "false", is_lowercase=value == values[0])
     quantifier, colon, name = name.rpartition(":")
     is_optional = name.endswith("IfExists")
     name = name.removesuffix("IfExists")
     positive = _NEGATED.get(name, name)
-    if (colon and quantifier not in ("ForAllValues", "ForAnyValue")) or positive not in _OPERATORS or not values:
+    is_quantifier_valid = not colon or quantifier in ("ForAllValues", "ForAnyValue")
+    if not is_quantifier_valid or positive not in _OPERATORS or not values:
         raise ValueError(name)
-    make = _OPERATORS[positive]
-    tests = None if any(_VARIABLE.search(value) for value in values) else tuple(make(value) for value in values)
-    return ComparisonCondition(key, values, make, name in _NEGATED, quantifier, is_optional, tests)
+    make_test = _OPERATORS[positive]
+    has_variables = any(_VARIABLE.search(value) for value in values)
+    tests = None if has_variables else tuple(make_test(value) for value in values)
+    is_negated = name in _NEGATED
+    return ComparisonCondition(key, values, make_test, is_negated, quantifier, is_optional, tests)
 
 
 _VARIABLE = re.compile(r"\$\{([A-Za-z0-9:/._+-]+)(?:\s*,\s*'([^']*)')?\}")
@@ -126,10 +136,13 @@ def substitute_variables(pattern: str, request: AccessRequest, subject: str) -> 
 
     def resolve_variable(variable: re.Match[str]) -> str:
         nonlocal characters_left
-        if not (found := request.condition_values(variable[1])):
-            return "\0" if variable[2] is None else escape_wildcards(variable[2])
-        characters_left -= len(found[0])
-        return escape_wildcards(found[0]) if characters_left >= 0 else ""
+        name = variable[1]
+        default = variable[2]
+        values = request.condition_values(name)
+        if not values:
+            return "\0" if default is None else escape_wildcards(default)
+        characters_left -= len(values[0])
+        return escape_wildcards(values[0]) if characters_left >= 0 else ""
 
     substituted = _VARIABLE.sub(resolve_variable, pattern)
     return substituted if characters_left >= 0 else None
@@ -146,18 +159,20 @@ def _string_equals(value: str) -> ValuePredicate:
 
 def _string_equals_ignore_case(value: str) -> ValuePredicate:
     expected = _unescape(value).casefold()
-    return lambda found: found.casefold() == expected
+    return lambda actual: actual.casefold() == expected
 
 
 def _arn_like(value: str) -> ValuePredicate:
     """Matches the six colon-separated ARN parts individually, so `*` cannot span any of the first five colons."""
-    parts = [compile_wildcard(part) for part in value.split(":", 5)]
-    if len(parts) != 6:
+    matchers = [compile_wildcard(part) for part in value.split(":", 5)]
+    if len(matchers) != 6:
         raise ValueError(value)
 
-    def test(found: str) -> bool:
-        others = found.split(":", 5)
-        return len(others) == 6 and all(matches(other) for matches, other in zip(parts, others, strict=True))
+    def test(actual: str) -> bool:
+        parts = actual.split(":", 5)
+        if len(parts) != 6:
+            return False
+        return all(matches(part) for matches, part in zip(matchers, parts, strict=True))
 
     return test
 
@@ -167,7 +182,7 @@ _parse_address = lru_cache(maxsize=1024)(parse_ip)
 
 def _ip_in_network(value: str) -> ValuePredicate:
     network = ip_network(value, strict=False)
-    return lambda found: _parse_address(found) in network
+    return lambda actual: _parse_address(actual) in network
 
 
 def _bool_equals(value: str) -> ValuePredicate:
@@ -185,7 +200,7 @@ def _make_comparison_predicate(
 ) -> PredicateFactory:
     def make_predicate(value: str) -> ValuePredicate:
         limit = parse(value)
-        return lambda found: compare(parse(found), limit)
+        return lambda actual: compare(parse(actual), limit)
 
     return make_predicate
 

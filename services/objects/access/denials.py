@@ -51,9 +51,14 @@ def _reject_duplicate_keys(entries: list[tuple[str, object]]) -> None:
 
 
 def _find_problem(policy: Policy) -> str:
-    denials = (statement for statement in policy.statements if not statement.allows)
-    problems = (check(each) for each in denials for check in (_check_principals, _check_actions, _check_conditions))
-    return next(filter(None, problems), "")
+    """Returns the first error in the policy's Deny statements, or an empty string."""
+    for statement in policy.statements:
+        if statement.allows:
+            continue
+        problem = _check_principals(statement) or _check_actions(statement) or _check_conditions(statement)
+        if problem:
+            return problem
+    return ""
 
 
 def _check_principals(statement: Statement) -> str:
@@ -67,7 +72,8 @@ def _check_principals(statement: Statement) -> str:
             return f"Invalid principal in policy: {service!r} is not a service"
     for account, name in principals.names:
         kind, slash, _ = name.partition("/")
-        if len(account) == len(ACCOUNT_ID) and account.isdigit() and account != ACCOUNT_ID:
+        is_account_id = len(account) == len(ACCOUNT_ID) and account.isdigit()
+        if is_account_id and account != ACCOUNT_ID:
             # The users and roles of other accounts can have paths.
             is_valid = bool(slash) and kind in (*_NAMED_PRINCIPAL_TYPES, "federated-user")
         else:
@@ -81,14 +87,16 @@ def _check_actions(statement: Statement) -> str:
     if statement.excludes_actions:
         return ""
     resources = ("*",) if statement.excludes_resources else statement.resources
-    names_bucket = any("/" not in each or "${" in each for each in resources)
-    names_object = any(not {"/", "*", "$"}.isdisjoint(each) for each in resources)
+    # A variable can stand for a bucket or an object, and a wildcard can match the slash before a key.
+    names_bucket = any("/" not in resource or "${" in resource for resource in resources)
+    names_object = any("/" in resource or "*" in resource or "$" in resource for resource in resources)
     for pattern in statement.action_patterns:
         if not pattern.lower().startswith("s3:"):
             continue
         matches = compile_wildcard(pattern, ignores_case=True)
         if actions := [action for action in REQUIRED_GRANTS if matches(action)]:
-            if not any(names_object if action in OBJECT_ACTIONS else names_bucket for action in actions):
+            has_resource = (names_object if action in OBJECT_ACTIONS else names_bucket for action in actions)
+            if not any(has_resource):
                 return f"Action does not apply to any resource(s) in statement: {pattern}"
         elif not any(map(matches, UNIMPLEMENTED_ACTIONS)):
             return f"Policy has invalid action: {pattern}"

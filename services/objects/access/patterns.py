@@ -13,18 +13,27 @@ def compile_wildcard(pattern: str, *, ignores_case: bool = False) -> Callable[[s
     """Returns a full-match predicate for a pattern. It runs in O(text length * pattern length), so that a policy cannot
     cause catastrophic backtracking.
     """
-    pieces: list[list[str]] = [[]]
+    segments: list[list[str]] = [[]]  # The regular expressions for the elements between asterisks.
     for element in _TOKEN.findall(pattern):
-        if element[0] == "*":
-            pieces.append([])
+        if element.startswith("*"):
+            segments.append([])
+        elif element == "?":
+            segments[-1].append(".")
+        elif element.startswith("${"):
+            literal = element[2:-1]
+            segments[-1].append(re.escape(literal))
         else:
-            pieces[-1].append("." if element == "?" else re.escape(element[2] if element.startswith("${") else element))
-    parts = list(map("".join, pieces))
-    expression = parts[0]
-    if len(parts) > 1:
-        # Each part matches at its first occurrence: atomic groups do not backtrack.
-        expression += "".join(f"(?>.*?{part})" for part in parts[1:-1]) + ".*" + parts[-1]
-    return compile_user_pattern(expression, re.DOTALL | (re.IGNORECASE if ignores_case else 0)).fullmatch
+            segments[-1].append(re.escape(element))
+    expression, *rest = map("".join, segments)
+    if rest:
+        *inner, last = rest
+        # Each inner segment matches at its first occurrence: atomic groups do not backtrack.
+        expression += "".join(f"(?>.*?{segment})" for segment in inner)
+        expression += f".*{last}"
+    flags = re.DOTALL
+    if ignores_case:
+        flags |= re.IGNORECASE
+    return compile_user_pattern(expression, flags).fullmatch
 
 
 def escape_wildcards(text: str) -> str:

@@ -20,6 +20,8 @@ from services.objects.errors import ErrorCode, S3Error
 from structures.memoize import memoize
 
 POLICY_BYTES_MAX = 20 * 1024
+_ARN_FIELDS = 6
+"""The number of fields in `arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE`."""
 
 _Texts: TypeAlias = str | list[str]
 _Values: TypeAlias = str | bool | int | float | list[str | bool | int | float]
@@ -50,6 +52,7 @@ class PolicyVerdict(Enum):
     DENIED = 2
     """An explicit deny, which overrides any allow."""
     SILENT = 3
+    """No statement applies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,14 +71,17 @@ class _Principals:
         As in IAM, a denial for the account applies to all its users, but an allowance gives them nothing. A denial also
         ignores the account in an ARN, so that a policy with the wrong account ID still denies the user that it names.
         """
-        if self.everybody or (user := request.user) is None:
-            return self.everybody
-        own = principal_names(user, request.session)
+        if self.everybody:
+            return True
+        user = request.user
+        if user is None:
+            return False
+        sender_names = principal_names(user, request.session)
         if is_denied:
             if request.session is not None:  # A user can always assume its own roles.
-                own |= {request.session.user, f"user/{request.session.user}"}
-            return any(name in own or name in (ACCOUNT_ID, user.name) for _, name in self.names)
-        return any(name in own and account in ("", ACCOUNT_ID, user.id) for account, name in self.names)
+                sender_names |= {request.session.user, f"user/{request.session.user}"}
+            return any(name in sender_names or name in (ACCOUNT_ID, user.name) for _, name in self.names)
+        return any(name in sender_names and account in ("", ACCOUNT_ID, user.id) for account, name in self.names)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,16 +136,20 @@ class Policy:
         Any client can send a proxy's headers, so they must only be able to restrict a request.
         """
         verdict = self._evaluate(request)
-        if verdict is PolicyVerdict.DENIED or (original := request.before_proxy()) is None:
+        if verdict is PolicyVerdict.DENIED:
             return verdict
-        other = self._evaluate(original)
-        return verdict if other is PolicyVerdict.ALLOWED else other
+        client_request = request.before_proxy()
+        if client_request is None:
+            return verdict
+        client_verdict = self._evaluate(client_request)
+        return verdict if client_verdict is PolicyVerdict.ALLOWED else client_verdict
 
     def _evaluate(self, request: AccessRequest) -> PolicyVerdict:
         verdict = PolicyVerdict.SILENT
         for statement in self.statements:
-            # After one allow, only deny statements can change the result.
-            if (not statement.allows or verdict is PolicyVerdict.SILENT) and statement.applies_to(request):
+            if statement.allows and verdict is PolicyVerdict.ALLOWED:
+                continue  # After one allow, only deny statements can change the result.
+            if statement.applies_to(request):
                 if not statement.allows:
                     return PolicyVerdict.DENIED
                 verdict = PolicyVerdict.ALLOWED
@@ -178,9 +188,10 @@ def _restricts_principals(condition: NullCondition | ComparisonCondition) -> boo
         return all(map(_is_narrow_network, condition.values))
     if key == "aws:principalaccount" and ANONYMOUS_ACCOUNT in map(str.lower, condition.values):
         return False
-    return key in _RESTRICTING_KEYS and not any(
-        "*" in value or "?" in value or "${" in value for value in condition.values
-    )
+    if key not in _RESTRICTING_KEYS:
+        return False
+    has_patterns = any("*" in value or "?" in value or "${" in value for value in condition.values)
+    return not has_patterns
 
 
 def _is_narrow_network(value: str) -> bool:
@@ -202,10 +213,10 @@ def parse_policy(document: bytes, bucket: str | None) -> Policy:
     if len(document) > POLICY_BYTES_MAX:
         raise _malformed_policy_error("Policies must be at most 20480 bytes long")
     try:
-        read = msgspec.json.decode(document, type=_PolicyDocument)
+        parsed = msgspec.json.decode(document, type=_PolicyDocument)
     except (ValueError, RecursionError) as error:
         raise _malformed_policy_error("This policy contains invalid Json") from error
-    statements = read.statement if isinstance(read.statement, list) else [read.statement]
+    statements = parsed.statement if isinstance(parsed.statement, list) else [parsed.statement]
     if not statements:
         raise _malformed_policy_error("Could not parse the policy: Statement is empty!")
     return Policy(tuple(_parse_statement(statement, bucket) for statement in statements))
@@ -223,45 +234,47 @@ def _malformed_policy_error(message: str) -> S3Error:
     return S3Error(ErrorCode.MALFORMED_POLICY, message)
 
 
-def _parse_statement(read: _StatementDocument, bucket: str | None) -> Statement:
+def _parse_statement(document: _StatementDocument, bucket: str | None) -> Statement:
     if bucket is None:
-        if read.principal or read.not_principal:
+        if document.principal or document.not_principal:
             raise _malformed_policy_error("Policy document should not specify a principal")
-        read.principal = "*"
-    allows = read.effect == "Allow"
-    for element, given in (
-        ("Principal", (read.principal, read.not_principal)),
-        ("Action", (read.action, read.not_action)),
-        ("Resource", (read.resource, read.not_resource)),
+        document.principal = "*"
+    allows = document.effect == "Allow"
+    for element, positive, negated in (
+        ("Principal", document.principal, document.not_principal),
+        ("Action", document.action, document.not_action),
+        ("Resource", document.resource, document.not_resource),
     ):
-        if len([content for content in given if content]) != 1:
+        has_exactly_one = bool(positive) != bool(negated)
+        if not has_exactly_one:
             raise _malformed_policy_error(f"Missing required field {element}")
-    if allows and read.not_principal:
+    if allows and document.not_principal:
         raise _malformed_policy_error("Allow with NotPrincipal is not allowed")
-    actions = _as_list(read.action or read.not_action)
+    actions = _as_list(document.action or document.not_action)
     if not all(_is_valid_action(action, bucket) for action in actions):
         raise _malformed_policy_error("Policy has invalid action")
     try:
         conditions = tuple(
             parse_condition(operator, key, _condition_values(values))
-            for operator, keys in read.condition.items()
+            for operator, keys in document.condition.items()
             for key, values in keys.items()
         )
     except ValueError as error:
         raise _malformed_policy_error("Policy has an invalid condition") from error
-    arns = _as_list(read.resource or read.not_resource)
+    arns = _as_list(document.resource or document.not_resource)
     resources = [_parse_resource(arn, bucket) for arn in arns]
-    services = {action.lower().partition(":")[0] for action in actions if action != "*"}
-    services |= {arn.split(":")[2] for arn in arns if arn != "*"}
+    action_services = {action.lower().partition(":")[0] for action in actions if action != "*"}
+    resource_services = {arn.split(":")[2] for arn in arns if arn != "*"}
+    services = action_services | resource_services
     return Statement(
         allows=allows,
-        principals=_parse_principals(read.principal or read.not_principal),
-        excludes_principals=bool(read.not_principal),
+        principals=_parse_principals(document.principal or document.not_principal),
+        excludes_principals=bool(document.not_principal),
         action_patterns=tuple(actions),
         actions=tuple(compile_wildcard(action, ignores_case=True) for action in actions),
-        excludes_actions=bool(read.not_action),
+        excludes_actions=bool(document.not_action),
         resources=tuple(resource for resource in resources if resource is not None),
-        excludes_resources=bool(read.not_resource),
+        excludes_resources=bool(document.not_resource),
         conditions=conditions,
         names_other_services=bool(services - {"s3"}),
     )
@@ -270,12 +283,16 @@ def _parse_statement(read: _StatementDocument, bucket: str | None) -> Statement:
 def _is_valid_action(action: str, bucket: str | None) -> bool:
     """Returns whether a policy may name an action. A user policy may name those of any service."""
     service, colon, name = action.lower().partition(":")
-    is_foreign = bucket is None and service.replace("-", "").isalnum() and bool(name)
-    return action == "*" or (service == "s3" and bool(colon)) or is_foreign
+    is_s3_action = service == "s3" and bool(colon)
+    is_any_service_action = service.replace("-", "").isalnum() and bool(name)
+    is_user_policy = bucket is None
+    return action == "*" or is_s3_action or (is_user_policy and is_any_service_action)
 
 
 def _as_list(texts: _Texts | None) -> list[str]:
-    return [texts] if isinstance(texts, str) else texts or []
+    if isinstance(texts, str):
+        return [texts]
+    return texts or []
 
 
 def _condition_values(values: _Values) -> tuple[str, ...]:
@@ -283,42 +300,53 @@ def _condition_values(values: _Values) -> tuple[str, ...]:
     return tuple(value if isinstance(value, str) else str(value).lower() for value in listed)
 
 
-def _parse_principals(named: str | dict[str, _Texts] | None) -> _Principals:
+def _parse_principals(element: str | dict[str, _Texts] | None) -> _Principals:
     """Parses principals: `*`, user IDs, or ARNs such as `arn:aws:iam::ID:root` and `arn:aws:iam:::user/NAME`. Service
     and federated principals never match.
     """
-    if named == "*":
+    if element == "*":
         return _Principals(everybody=True, names=())
-    if not isinstance(named, dict) or not named.keys() <= {"AWS", "CanonicalUser", "Service", "Federated"}:
+    if not isinstance(element, dict) or not element.keys() <= {"AWS", "CanonicalUser", "Service", "Federated"}:
         raise _malformed_policy_error("Invalid principal in policy")
-    names = [text for kind in ("AWS", "CanonicalUser") for text in _as_list(named.get(kind))]
+    names = [text for kind in ("AWS", "CanonicalUser") for text in _as_list(element.get(kind))]
     return _Principals(
         everybody="*" in names,
         names=tuple(map(_parse_principal_name, names)),
-        services=tuple(_as_list(named.get("Service"))),
-        identity_providers=tuple(_as_list(named.get("Federated"))),
+        services=tuple(_as_list(element.get("Service"))),
+        identity_providers=tuple(_as_list(element.get("Federated"))),
     )
 
 
 def _parse_principal_name(name: str) -> tuple[str, str]:
+    """Returns an entry of `_Principals.names`."""
     if not name.startswith("arn:"):
         return "", name
-    parts = name.split(":", 5)
-    if len(parts) != 6 or parts[2] not in ("iam", "sts"):
+    fields = name.split(":", _ARN_FIELDS - 1)
+    if len(fields) != _ARN_FIELDS:
         raise _malformed_policy_error("Invalid principal in policy")
-    return ("", parts[4]) if parts[5] == "root" else (parts[4], parts[5])
+    _, _, service, _, account, resource = fields
+    if service not in ("iam", "sts"):
+        raise _malformed_policy_error("Invalid principal in policy")
+    if resource == "root":
+        return "", account
+    return account, resource
 
 
 def _parse_resource(text: str, bucket: str | None) -> str | None:
     """Returns the pattern of an S3 resource, or None for a resource of another service in a user policy."""
-    parts = text.split(":", 5)
     if text == "*":
         return text
-    if bucket is None and len(parts) == 6 and parts[0] == "arn" and parts[2] != "s3":
-        return parts[5] if compile_wildcard(parts[2])("s3") else None
-    if len(parts) != 6 or parts[0] != "arn" or parts[2] != "s3":
+    fields = text.split(":", _ARN_FIELDS - 1)
+    if len(fields) != _ARN_FIELDS or not text.startswith("arn:"):
         raise _malformed_policy_error("Policy has invalid resource")
-    name = parts[5].partition("/")[0]
-    if bucket is not None and "${" not in name and not compile_wildcard(name)(bucket):
+    _, _, service, _, _, resource = fields
+    if bucket is None:
+        includes_s3 = service == "s3" or compile_wildcard(service)("s3")
+        return resource if includes_s3 else None
+    if service != "s3":
         raise _malformed_policy_error("Policy has invalid resource")
-    return parts[5]
+    bucket_pattern = resource.partition("/")[0]
+    has_variable = "${" in bucket_pattern
+    if not has_variable and not compile_wildcard(bucket_pattern)(bucket):
+        raise _malformed_policy_error("Policy has invalid resource")
+    return resource

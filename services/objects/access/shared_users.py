@@ -41,11 +41,14 @@ class SharedUser(User, frozen=True, kw_only=True):
             return PolicyVerdict.DENIED
         # SDKs locate a bucket before they use a folder in it.
         is_lookup = request.is_head_bucket or request.action == "s3:GetBucketLocation"
-        if is_lookup and any(self._allows_part(each, request.bucket.name) for each in ("read", "write")):
+        if is_lookup and any(
+            self._allows_part(grant_action, request.bucket.name) for grant_action in ("read", "write")
+        ):
             return PolicyVerdict.ALLOWED
         if self.grants.denies(action, resource):
             return PolicyVerdict.DENIED
-        if self.grants.allows(action, resource) or (PolicyVerdict.ALLOWED in verdicts and not self.principal.role):
+        is_allowed_by_policy = PolicyVerdict.ALLOWED in verdicts and not self.principal.role
+        if self.grants.allows(action, resource) or is_allowed_by_policy:
             return PolicyVerdict.ALLOWED
         return PolicyVerdict.SILENT
 
@@ -70,23 +73,30 @@ class SharedUsers:
 
     def __init__(self, access: "AccessControl") -> None:
         self.access = access
-        self._found: dict[tuple[str, str], tuple[AccessKey, SharedUser]] = {}
+        self._key_cache: dict[tuple[str, str], tuple[AccessKey, SharedUser]] = {}
+        """The results of `find_access_key` by key ID and session token. They are valid only in `_epoch`."""
         self._epoch = access.epoch
 
     def find_access_key(self, key_id: str, session_token: str) -> tuple[AccessKey, User] | None:
         """Returns an access key and its user, or None if it is unknown, expired or revoked."""
-        if self._epoch != self.access.epoch or len(self._found) >= CACHED_KEYS_MAX:
+        if self._epoch != self.access.epoch or len(self._key_cache) >= CACHED_KEYS_MAX:
             self._epoch = self.access.epoch
-            self._found = {}
-        known = self._found.get((key_id, session_token))
-        if known is not None and (not session_token or known[1].principal.policy is not None):  # Sessions expire.
-            return known
-        found = self.access.find_access_key(key_id, session_token)
-        user = None if found is None else self._to_s3_user(found[1])
-        if found is None or user is None:
+            self._key_cache = {}
+        cached = self._key_cache.get((key_id, session_token))
+        if cached is not None:
+            _, cached_user = cached
+            # Unlike an access key, a session expires without a change of the epoch.
+            if not session_token or cached_user.principal.policy is not None:
+                return cached
+        credentials = self.access.find_access_key(key_id, session_token)
+        if credentials is None:
             return None
-        key = AccessKey(id=key_id, secret=found[0], user=user.id, created_ms=0)
-        self._found[key_id, session_token] = key, user
+        secret, principal = credentials
+        user = self._to_s3_user(principal)
+        if user is None:
+            return None
+        key = AccessKey(id=key_id, secret=secret, user=user.id, created_ms=0)
+        self._key_cache[key_id, session_token] = key, user
         return key, user
 
     def list_users(self) -> list[User]:
@@ -126,11 +136,13 @@ class SharedUsers:
 
 def _with_bucket_denials(grants: "grant_policy.Policy") -> "grant_policy.Policy":
     """Extends each denial of the name `BUCKET` or `BUCKET/`, which no object has, to the whole bucket."""
-    denials = [
-        grant.for_prefix(bucket + b"/")
-        for grant in grants.grants
-        if grant.deny and grant.is_for_name and b"/" not in (bucket := grant.start.removesuffix(b"/"))
-    ]
+    denials = []
+    for grant in grants.grants:
+        if not grant.deny or not grant.is_for_name:
+            continue
+        bucket = grant.start.removesuffix(b"/")
+        if b"/" not in bucket:
+            denials.append(grant.for_prefix(bucket + b"/"))
     return type(grants)([*grants.grants, *denials]) if denials else grants
 
 

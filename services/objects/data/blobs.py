@@ -50,6 +50,7 @@ MEMORY_WAIT_S_MAX = 10.0
 SPARE_BUFFERS_MAX = 4
 """Number of pooled stripe buffers. Allocating a new one costs a tenth of a write."""
 NAMES_MAX = 1000
+"""The maximum number of fragment names in one request to a drive."""
 
 _log = logging.getLogger(__name__)
 
@@ -102,15 +103,14 @@ class BlobStore:
             return blob
         # Drives failed during the write and the blob has no safety margin, so rewrite it on other drives.
         try:
-            again, is_safe = await self._write_stripes(
-                _make_buffer_filler(self.read(blob, 0, blob.size)), blob.size, redundancy
-            )
+            refill = _make_buffer_filler(self.read(blob, 0, blob.size))
+            rewritten, is_safe = await self._write_stripes(refill, blob.size, redundancy)
         finally:
             self._delete_in_background(blob)
         if not is_safe:
-            self._delete_in_background(again)
+            self._delete_in_background(rewritten)
             raise self._no_usable_drives_error("too many drives fail")
-        return again
+        return rewritten
 
     async def read(self, blob: Blob, start: int, end: int) -> AsyncIterator[bytes | memoryview]:
         """Yields the bytes in [`start`, `end`) in chunks of up to one stripe. Reads only the needed stripes and
@@ -120,7 +120,8 @@ class BlobStore:
             await self._catch_up()
         parts = deque(layout.stripe_ranges(blob, start, end))
         ahead: deque[tuple[asyncio.Task[list[Fragment]], int]] = deque()
-        left = 0
+        """The started reads in stripe order, each with the bytes that it has charged to the budget."""
+        unconsumed_bytes = 0
         """Bytes read but not yet consumed."""
         try:
             while parts or ahead:
@@ -129,9 +130,12 @@ class BlobStore:
                     if not self._unconsumed_budget.has_capacity(last - first):
                         if ahead:
                             break
-                        parts[0] = stripe, first + SMALL_RESPONSE_BYTES, last
-                        parts.appendleft((stripe, first, first + SMALL_RESPONSE_BYTES))
-                    size = parts[0][2] - parts[0][1]
+                        # Memory is scarce, so only a small chunk from the start of the range is read now.
+                        split = first + SMALL_RESPONSE_BYTES
+                        parts[0] = stripe, split, last
+                        parts.appendleft((stripe, first, split))
+                        last = split
+                    size = last - first
                     # Read-ahead may wait for a slow client, so half of the budget is reserved for immediate reads.
                     if ahead and self._budget.held + size > self._budget.bytes_max // 2:
                         break
@@ -139,19 +143,24 @@ class BlobStore:
                         await self._reserve_memory(size)
                     else:
                         self._budget.charge(size)
-                    task = asyncio.create_task(self._stripes.read(blob, *parts.popleft()))
+                    parts.popleft()
+                    task = asyncio.create_task(self._stripes.read(blob, stripe, first, last))
                     ahead.append((task, size))
-                chunks = deque(await ahead[0][0])
-                left = ahead.popleft()[1]
-                self._budget.release(left)
-                self._unconsumed_budget.charge(left)
+                # The read stays in `ahead` while it runs, so that `finally` releases its memory after an error.
+                oldest_read, size = ahead[0]
+                chunks = deque(await oldest_read)
+                del oldest_read  # The task references all chunks.
+                ahead.popleft()
+                unconsumed_bytes = size
+                self._budget.release(unconsumed_bytes)
+                self._unconsumed_budget.charge(unconsumed_bytes)
                 while chunks:
                     size = len(chunks[0])
                     yield chunks.popleft()
-                    left -= size
+                    unconsumed_bytes -= size
                     self._unconsumed_budget.release(size)
         finally:
-            self._unconsumed_budget.release(left)
+            self._unconsumed_budget.release(unconsumed_bytes)
             for task, size in ahead:
                 task.cancel()
                 self._budget.release(size)
@@ -170,13 +179,16 @@ class BlobStore:
         """
         rebuilt = msgspec.structs.replace(blob, drives=tuple(moves.get(drive, drive) for drive in blob.drives))
         names = layout.fragment_names(blob)
-        for at in range(0, len(names), NAMES_MAX):
-            some = names[at : at + NAMES_MAX]
-            answers = await asyncio.gather(*(self._missing_fragments(drive, some, blob) for drive in rebuilt.drives))
+        for offset in range(0, len(names), NAMES_MAX):
+            batch = names[offset : offset + NAMES_MAX]
+            missing_by_drive = await asyncio.gather(
+                *(self._missing_fragments(drive, batch, blob) for drive in rebuilt.drives)
+            )
             lost: dict[int, set[int]] = {}
-            for place, missing in enumerate(answers):
+            for position, missing in enumerate(missing_by_drive):
                 for name in missing:
-                    lost.setdefault(name.stripe, set()).add(layout.fragment_index(blob, name.stripe, place))
+                    index = layout.fragment_index(blob, name.stripe, position)
+                    lost.setdefault(name.stripe, set()).add(index)
             for stripe, indexes in sorted(lost.items()):
                 await self._rebuild_stripe(blob, rebuilt, stripe, indexes)
                 await pace(layout.fragment_size(blob, stripe) * blob.data_shards)
@@ -202,7 +214,8 @@ class BlobStore:
             redundancy = redundancy_for_size(size, redundancy)
         blob_id = self._random.bytes(16)
         data_shards, drives = self._drives.choose_drives(layout.placement_key(blob_id), redundancy)
-        if self._catch_up is not None and len({self._drives.get_record(drive).node for drive in drives}) < 2:
+        nodes = {self._drives.get_record(drive).node for drive in drives}
+        if self._catch_up is not None and len(nodes) < 2:  # The drives of other nodes may not be known yet.
             await self._catch_up()
             data_shards, drives = self._drives.choose_drives(layout.placement_key(blob_id), redundancy)
         if not drives:
@@ -210,21 +223,22 @@ class BlobStore:
         blob = Blob(blob_id, 0, STRIPE_BYTES, data_shards, tuple(drives))
         records = [self._drives.get_record(drive) for drive in drives]
         tasks: deque[asyncio.Task[set[int]]] = deque()
-        lacking: set[int] = set()
-        sender = _Uploader(arrived or (lambda: total))
-        total = stripe = 0
+        incomplete_drives: set[int] = set()
+        total = 0
+        stripe = 0
+        uploader = _Uploader(arrived or (lambda: total))
         is_safe = True
         is_last = size == 0
-        latest: list[bytearray] = []
+        last_filled: list[bytearray] = []
         """The most recently filled buffer. It may still be hashed until the next one is filled, so it is not reused."""
         try:
             while not is_last or tasks:
                 if is_last or len(tasks) == CONCURRENT_WRITES_MAX:
-                    without = await tasks.popleft()
-                    lacking |= without
-                    if len(drives) - len(without) < data_shards:
+                    failed_drives = await tasks.popleft()
+                    incomplete_drives |= failed_drives
+                    if len(drives) - len(failed_drives) < data_shards:
                         raise self._no_usable_drives_error("too many drives fail")
-                    is_safe = is_safe and has_safe_redundancy(records, data_shards, without)
+                    is_safe = is_safe and has_safe_redundancy(records, data_shards, failed_drives)
                     continue
                 wanted = STRIPE_BYTES if size is None else min(STRIPE_BYTES, size - total)
                 reserved_bytes = stripe_buffer_size(data_shards, len(drives), wanted)
@@ -234,20 +248,21 @@ class BlobStore:
                 try:
                     buffer = self._get_buffer(reserved_bytes)
                     buffer[:length] = head[:length]
-                    if length == len(head) and length < wanted:
-                        length += await sender.fill(
+                    has_more = length == len(head) and length < wanted
+                    if has_more:
+                        length += await uploader.fill(
                             self._receive_budget, reserved_bytes, fill, memoryview(buffer)[length:wanted]
                         )
                     total += length
                     is_last = length < wanted or total == size
-                    latest[:] = [] if is_last else [buffer]
+                    last_filled[:] = [] if is_last else [buffer]  # In place, because the callbacks share the list.
                     if length:
                         await self._reserve_memory(reserved_bytes)
                 finally:
                     self._receive_budget.release(reserved_bytes)
                 if length:
                     task = asyncio.create_task(self._stripes.write(blob, stripe, buffer, length))
-                    task.add_done_callback(partial(self._on_stripe_stored, buffer, latest))
+                    task.add_done_callback(partial(self._on_stripe_stored, buffer, last_filled))
                     tasks.append(task)
                     stripe += 1
         except BaseException:
@@ -258,10 +273,10 @@ class BlobStore:
         blob = msgspec.structs.replace(blob, size=total)
         if gone := set(filter(self._drives.is_unknown_or_removed, drives)):
             # These drives were declared lost during the write, along with their data.
-            lacking |= gone
-            is_safe = is_safe and has_safe_redundancy(records, data_shards, lacking)
+            incomplete_drives |= gone
+            is_safe = is_safe and has_safe_redundancy(records, data_shards, incomplete_drives)
         if is_safe:
-            for drive in lacking:
+            for drive in incomplete_drives:
                 self._on_missing(blob, drive)
         return blob, is_safe
 
@@ -275,16 +290,22 @@ class BlobStore:
             return self._buffer_pool.pop()
         return bytearray(size)
 
-    def _on_stripe_stored(self, buffer: bytearray, latest: list[bytearray], task: "asyncio.Task[set[int]]") -> None:
+    def _on_stripe_stored(
+        self, buffer: bytearray, last_filled: list[bytearray], task: "asyncio.Task[set[int]]"
+    ) -> None:
         self._budget.release(len(buffer))
-        if any(buffer is each for each in latest):
+        if any(buffer is filled for filled in last_filled):
             return
         # If a drive write was abandoned, its fragment may still be in flight, so the buffer is not reused.
-        if not task.cancelled() and task.exception() is None and not task.result() and len(buffer) >= STRIPE_BYTES:
-            if self._buffer_pool and len(self._buffer_pool[-1]) != len(buffer):
-                self._buffer_pool.clear()
-            if len(self._buffer_pool) < SPARE_BUFFERS_MAX:
-                self._buffer_pool.append(buffer)
+        if task.cancelled() or task.exception() is not None:
+            return
+        failed_drives = task.result()
+        if failed_drives or len(buffer) < STRIPE_BYTES:
+            return
+        if self._buffer_pool and len(self._buffer_pool[-1]) != len(buffer):
+            self._buffer_pool.clear()
+        if len(self._buffer_pool) < SPARE_BUFFERS_MAX:
+            self._buffer_pool.append(buffer)
 
     async def _reserve_memory(self, size: int, budget: ResponseBudget | None = None) -> None:
         """Reserves `size` bytes, which the caller must release. Raises S3Error (SlowDown) after MEMORY_WAIT_S_MAX."""
@@ -314,8 +335,9 @@ class BlobStore:
         """
         position = blob.drives.index(drive)
         for name in layout.fragment_names(blob):
+            index = layout.fragment_index(blob, name.stripe, position)
             try:
-                await self._drives.get_drive(drive).get(name, layout.fragment_index(blob, name.stripe, position), 0, 1)
+                await self._drives.get_drive(drive).get(name, index, 0, 1)
             except FragmentMissing as error:
                 raise FragmentConflict(f"drive {drive} has another fragment of the blob") from error
 
@@ -323,21 +345,21 @@ class BlobStore:
         size = layout.fragment_size(blob, stripe)
         await self._reserve_memory(size * len(blob.drives))
         try:
-            made: dict[int, Fragment] = {}
+            fragments: dict[int, Fragment] = {}
             for index in indexes:
                 drive = layout.drive_of(blob, stripe, index)
                 if drive not in rebuilt.drives and self._drives.read_cost(drive) < SLOW:
                     # A drive that is being drained still has the fragment: one read instead of many.
                     shard = await self._stripes.read_fragment(blob, stripe, index, 0, size)
                     if shard is not None:
-                        made[index] = shard
-            if lost := indexes - made.keys():
-                made |= await self._stripes.reconstruct(blob, stripe, lost, 0, size, {})
+                        fragments[index] = shard
+            if lost := indexes - fragments.keys():
+                fragments |= await self._stripes.reconstruct(blob, stripe, lost, 0, size, {})
             name = FragmentName(blob.id, stripe)
             await asyncio.gather(
                 *(
                     self._drives.get_drive(layout.drive_of(rebuilt, stripe, index)).put(name, index, [shard])
-                    for index, shard in made.items()
+                    for index, shard in fragments.items()
                 )
             )
         finally:
@@ -354,9 +376,9 @@ class BlobStore:
 
     async def _delete_fragments(self, drive: int, names: list[FragmentName]) -> None:
         try:
-            for at in range(0, len(names), NAMES_MAX):
+            for offset in range(0, len(names), NAMES_MAX):
                 async with asyncio.timeout(TIMEOUT_S):
-                    await self._drives.get_drive(drive).delete(names[at : at + NAMES_MAX])
+                    await self._drives.get_drive(drive).delete(names[offset : offset + NAMES_MAX])
         except (DriveUnavailable, TimeoutError) as error:
             _log.info(
                 "could not delete fragments; leaving them for garbage collection",
@@ -380,11 +402,11 @@ class _Uploader:
         self.held_bytes = 0
         self._timeout = asyncio.timeout(None)
 
-    async def fill(self, budget: ResponseBudget, room: int, fill: Fill, buffer: memoryview) -> int:
-        """Fills `buffer` with `fill`, charging `room` bytes to `budget`. Raises S3Error (RequestTimeout) on abort."""
+    async def fill(self, budget: ResponseBudget, reserved_bytes: int, fill: Fill, buffer: memoryview) -> int:
+        """Fills `buffer` while it holds `reserved_bytes` of `budget`. Raises S3Error (RequestTimeout) on abort."""
         self._timeout = asyncio.timeout(None)
-        budget.release(room)
-        budget.set_held_bytes(self, room)
+        budget.release(reserved_bytes)
+        budget.set_held_bytes(self, reserved_bytes)
         try:
             async with self._timeout:
                 return await fill(buffer)
@@ -393,7 +415,7 @@ class _Uploader:
                 raise S3Error(ErrorCode.REQUEST_TIMEOUT) from None
             raise
         finally:
-            budget.charge(room)
+            budget.charge(reserved_bytes)
             budget.set_held_bytes(self, 0)
 
     def disconnect(self) -> None:

@@ -10,6 +10,8 @@ from structures.reed_solomon import linear_combination, reconstruction_coefficie
 
 Fragment: TypeAlias = bytes | memoryview
 
+_TABLE_BYTES_PER_COEFFICIENT = 32
+
 
 ErasureCodec: TypeAlias = Callable[[Mapping[int, Fragment], Mapping[int, memoryview]], None]
 """A function that computes fragments (second argument) from exactly `data_shards` others (first argument). Both map
@@ -20,7 +22,8 @@ fragment indexes to buffers of the same nonzero length. All codecs produce the s
 def lookup_table_codec(have: Mapping[int, Fragment], wanted: Mapping[int, memoryview]) -> None:
     """Reconstructs `wanted` fragments from `have` in pure Python, as ISA-L's fallback and test reference."""
     shards = [bytes(shard) for shard in have.values()]
-    for factors, target in zip(reconstruction_coefficients(tuple(have), tuple(wanted)), wanted.values(), strict=True):
+    coefficients = reconstruction_coefficients(tuple(have), tuple(wanted))
+    for factors, target in zip(coefficients, wanted.values(), strict=True):
         target[:] = linear_combination(factors, shards)
 
 
@@ -41,20 +44,20 @@ class IsaLCodec:
     def __call__(self, have: Mapping[int, Fragment], wanted: Mapping[int, memoryview]) -> None:
         sources = [*map(_pin_buffer, have.values())]
         targets = [*map(_pin_buffer, wanted.values())]
+        fragment_bytes = len(next(iter(wanted.values())))
+        tables = self._tables(tuple(have), tuple(wanted))
+        source_array_type = ctypes.c_void_p * len(sources)
+        target_array_type = ctypes.c_void_p * len(targets)
+        source_pointers = source_array_type(*map(ctypes.addressof, sources))
+        target_pointers = target_array_type(*map(ctypes.addressof, targets))
         self._library.ec_encode_data(
-            len(next(iter(wanted.values()))),
-            len(sources),
-            len(targets),
-            self._tables(tuple(have), tuple(wanted)),
-            (ctypes.c_void_p * len(sources))(*map(ctypes.addressof, sources)),
-            (ctypes.c_void_p * len(targets))(*map(ctypes.addressof, targets)),
+            fragment_bytes, len(sources), len(targets), tables, source_pointers, target_pointers
         )
 
     def _make_tables(self, have: tuple[int, ...], wanted: tuple[int, ...]) -> "ctypes.Array[ctypes.c_char]":
-        tables = ctypes.create_string_buffer(32 * len(have) * len(wanted))
-        self._library.ec_init_tables(
-            len(have), len(wanted), b"".join(reconstruction_coefficients(have, wanted)), tables
-        )
+        tables = ctypes.create_string_buffer(_TABLE_BYTES_PER_COEFFICIENT * len(have) * len(wanted))
+        coefficients = b"".join(reconstruction_coefficients(have, wanted))
+        self._library.ec_init_tables(len(have), len(wanted), coefficients, tables)
         return tables
 
 

@@ -44,6 +44,7 @@ class DriveDiscovery:
         self.duplicates: list[Drive] = []
         """This process's drives of which another node has since registered a copy. This process does not use them."""
         self._registered_ids: set[bytes] = set()
+        """The IDs of the local drives that the metadata has listed under this node."""
         self._paths_by_id: dict[bytes, str] = {}
         self._drives = drives
         self._runtime = runtime
@@ -68,7 +69,8 @@ class DriveDiscovery:
             names = []
             if not isinstance(error, FileNotFoundError):
                 _log.error("drives beyond objects.drives cannot be listed", extra={"reason": str(error)})
-        for number in sorted({*range(count), *(int(name) for name in names if name.isdecimal())}):
+        existing_numbers = {int(name) for name in names if name.isdecimal()}
+        for number in sorted(existing_numbers.union(range(count))):
             if number < count or await disk.exists(f"drives/{number}/{LABEL}"):
                 await self._try_open(f"drives/{number}")
 
@@ -78,11 +80,15 @@ class DriveDiscovery:
         An invalid drive is not retried, because an operator may be mounting a disk or copying files there.
         """
         delay_s = OPEN_BACKOFF_S_MIN
-        while failed := [path for path, error in self.open_errors.items() if not isinstance(error, InvalidDriveError)]:
+        while True:
+            failed = [path for path, error in self.open_errors.items() if not isinstance(error, InvalidDriveError)]
+            if not failed:
+                return
             await asyncio.sleep(delay_s)
             delay_s = min(2 * delay_s, OPEN_BACKOFF_S_MAX)
             for directory in failed:
-                if (drive := await self._try_open(directory)) is not None:
+                drive = await self._try_open(directory)
+                if drive is not None:
                     _log.warning("a drive was opened after an earlier failure", extra={"directory": directory})
                     on_opened(drive)
 
@@ -96,8 +102,9 @@ class DriveDiscovery:
             self.open_errors[directory] = error
             if is_first_attempt:
                 _log.error("a drive cannot be opened", extra={"directory": directory, "reason": str(error)})
-                if lost := await last_drive_id(self._runtime.disk, directory):
-                    self._paths_by_id[lost] = address
+                previous_id = await last_drive_id(self._runtime.disk, directory)
+                if previous_id:
+                    self._paths_by_id[previous_id] = address
             return None
         self.open_errors.pop(directory, None)
         self._paths_by_id[opened.id] = address
@@ -114,13 +121,14 @@ class DriveDiscovery:
 
         `version` returns a number that changes with the local replica of the metadata, or None if there is none.
         """
-        seen = None
+        applied_inputs = None
         while True:
-            current = version(), tuple(self._identity.members), len(self._opened)
-            if current[0] is None or current != seen:
+            metadata_version = version()
+            inputs = metadata_version, tuple(self._identity.members), len(self._opened)
+            if metadata_version is None or inputs != applied_inputs:
                 try:
                     await self._register_and_update(metadata)
-                    seen = current
+                    applied_inputs = inputs
                 except S3Error as error:
                     _log.info("the drives are not known yet", extra={"reason": str(error)})
             await self._drives.probe()
@@ -153,8 +161,8 @@ class DriveDiscovery:
     async def close(self) -> None:
         for drive in self._remotes.values():
             await drive.close()
-        for _, mine in self._opened:
-            await mine.close()
+        for _, local_drive in self._opened:
+            await local_drive.close()
 
     def _unregistered_drives(self, drives: Sequence[Drive]) -> list[Drive]:
         """Returns the local drives that are missing from the metadata or recorded with another node or zone."""
@@ -167,23 +175,26 @@ class DriveDiscovery:
         ]
 
     def _find_duplicates(self, drives: Sequence[Drive]) -> list[Drive]:
-        return [each for each in drives if each.id in self._registered_ids and each.node != self._identity.member.name]
+        return [
+            drive for drive in drives if drive.id in self._registered_ids and drive.node != self._identity.member.name
+        ]
 
     def _update_drive_set(self, drives: Sequence[Drive]) -> None:
-        mine = {record.id: drive for record, drive in self._opened}
+        opened_by_id = {record.id: drive for record, drive in self._opened}
         addresses = {member.name: member.peer_address for member in self._identity.members}
         self.duplicates = self._find_duplicates(drives)
         for drive in self.duplicates:
-            del mine[drive.id]
+            del opened_by_id[drive.id]
             self.local.pop(drive.number, None)
         for drive in drives:
             number = drive.number
             if drive.id in self._paths_by_id:
                 self.directories[number] = self._paths_by_id[drive.id]
-            if drive.id in mine:
+            if drive.id in opened_by_id:
                 if drive.node == self._identity.member.name:
                     self._registered_ids.add(drive.id)
-                self._drives.put(drive, self.local.setdefault(number, mine[drive.id]), is_local=True)
+                local_drive = self.local.setdefault(number, opened_by_id[drive.id])
+                self._drives.put(drive, local_drive, is_local=True)
                 continue
             if drive.node in addresses:
                 self._remote_drives_by_number[number] = self._remote_drive(number, addresses[drive.node])

@@ -24,6 +24,9 @@ SLOW_DRIVE_BACKOFF_S = 5.0
 """Seconds for which a slow drive is read only if the other drives have too few fragments."""
 
 SLOW = 2
+"""The read cost of a drive to avoid. See `read_cost`."""
+_RING_POINTS_MAX = 8 * POINTS
+_BACKOFF_DOUBLINGS_MAX = 10
 
 
 @dataclass(slots=True)
@@ -32,7 +35,9 @@ class _DriveStatus:
     access: FragmentDrive
     is_local: bool
     failures: int = 0
+    """The number of times that the drive has become unreachable since its last successful request."""
     is_away: bool = False
+    """Whether the drive is unreachable: a request has failed, and no request or probe has succeeded since."""
     probe_s: float = 0.0
     """The earliest time, in seconds, at which the drive may be probed while it is unreachable."""
     full_until_s: float = 0.0
@@ -51,38 +56,42 @@ class DriveSet:
 
     def put(self, record: Drive, access: FragmentDrive, *, is_local: bool = False) -> None:
         """Adds a drive or updates its metadata record."""
-        known = self._known.get(record.number)
-        if known is None:
+        status = self._known.get(record.number)
+        if status is None:
             self._known[record.number] = _DriveStatus(record, access, is_local)
         else:
-            before = known.record
-            known.record = record
-            known.access = access
-            known.is_local = is_local
-            if before == record:
+            previous_record = status.record
+            status.record = record
+            status.access = access
+            status.is_local = is_local
+            if previous_record == record:
                 return
-        active = [known.record for known in self._known.values() if known.record.state is DriveState.ACTIVE]
-        mean = sum(drive.capacity_bytes for drive in active) / max(len(active), 1) or 1
-        self._ring = HashRing(
-            {
-                str(drive.number): min(max(round(POINTS * drive.capacity_bytes / mean), 1), 8 * POINTS)
-                for drive in active
-            }
-        )
+        self._rebuild_ring()
+
+    def _rebuild_ring(self) -> None:
+        """Gives each active drive a number of points on the ring that is proportional to its capacity."""
+        active = [record for record in self.drive_records if record.state is DriveState.ACTIVE]
+        total_bytes = sum(drive.capacity_bytes for drive in active)
+        mean_bytes = total_bytes / len(active) if total_bytes else 1
+        points_by_name = {}
+        for drive in active:
+            points = round(POINTS * drive.capacity_bytes / mean_bytes)
+            points_by_name[str(drive.number)] = min(max(points, 1), _RING_POINTS_MAX)
+        self._ring = HashRing(points_by_name)
 
     @property
     def usable_count(self) -> int:
         now_s = asyncio.get_running_loop().time()
-        return sum(known.is_usable(now_s) for known in self._known.values())
+        return sum(status.is_usable(now_s) for status in self._known.values())
 
     @property
     def has_full_drive(self) -> bool:
         now_s = asyncio.get_running_loop().time()
-        return any(known.full_until_s > now_s for known in self._known.values())
+        return any(status.full_until_s > now_s for status in self._known.values())
 
     @property
     def drive_records(self) -> list[Drive]:
-        return [known.record for known in self._known.values()]
+        return [status.record for status in self._known.values()]
 
     def contains_all(self, numbers: Iterable[int]) -> bool:
         return all(map(self._known.__contains__, numbers))
@@ -91,8 +100,8 @@ class DriveSet:
         return self._known[number].record
 
     def accepts_writes(self, number: int) -> bool:
-        known = self._known.get(number)
-        return known is not None and known.is_usable(asyncio.get_running_loop().time())
+        status = self._known.get(number)
+        return status is not None and status.is_usable(asyncio.get_running_loop().time())
 
     def is_reachable(self, number: int) -> bool:
         return not self.is_unknown_or_removed(number) and not self._known[number].is_away
@@ -101,8 +110,8 @@ class DriveSet:
         return all(map(self.is_reachable, numbers))
 
     def is_unknown_or_removed(self, number: int) -> bool:
-        known = self._known.get(number)
-        return known is None or known.record.state is DriveState.GONE
+        status = self._known.get(number)
+        return status is None or status.record.state is DriveState.GONE
 
     def get_drive(self, number: int) -> FragmentDrive:
         """Returns the interface for reading and writing a drive. Raises DriveUnavailable if the drive is unknown or
@@ -120,34 +129,37 @@ class DriveSet:
 
     def read_cost(self, number: int) -> int:
         """Returns the read cost: 0 for a local drive, 1 for a remote one, SLOW for one to avoid."""
-        known = self._known.get(number)
-        if known is None or known.is_away or known.slow_until_s > asyncio.get_running_loop().time():
+        status = self._known.get(number)
+        if status is None or status.is_away or status.slow_until_s > asyncio.get_running_loop().time():
             return SLOW
-        return int(not known.is_local)
+        return 0 if status.is_local else 1
 
     def record_success(self, number: int) -> None:
-        known = self._known[number]
-        known.failures = 0
-        known.is_away = False
+        status = self._known[number]
+        status.failures = 0
+        status.is_away = False
 
     def record_failure(self, number: int, error: OSError) -> None:
-        known = self._known.get(number)
-        if known is None:
+        status = self._known.get(number)
+        if status is None:
             return
         now_s = asyncio.get_running_loop().time()
         if isinstance(error, DriveFull):
-            known.full_until_s = now_s + FULL_DRIVE_BACKOFF_S
-        elif not known.is_away:  # Requests that were in flight at the failure do not count again.
-            known.is_away = True
-            known.probe_s = now_s + min(BACKOFF_S_MIN * (1 << min(known.failures, 10)), BACKOFF_S_MAX)
-            known.failures += 1
+            status.full_until_s = now_s + FULL_DRIVE_BACKOFF_S
+        elif not status.is_away:  # Requests that were in flight at the failure do not count again.
+            status.is_away = True
+            doublings = min(status.failures, _BACKOFF_DOUBLINGS_MAX)
+            backoff_s = min(BACKOFF_S_MIN * 2**doublings, BACKOFF_S_MAX)
+            status.probe_s = now_s + backoff_s
+            status.failures += 1
 
     async def probe(self) -> None:
         """Probes unreachable drives whose backoff has expired. Call it periodically."""
         now_s = asyncio.get_running_loop().time()
-        due = [number for number, known in self._known.items() if known.is_away and known.probe_s <= now_s]
+        due = [number for number, status in self._known.items() if status.is_away and status.probe_s <= now_s]
         if due:
-            await asyncio.gather(*(_probe(self._known[each]) for each in due if not self.is_unknown_or_removed(each)))
+            probes = [_probe(self._known[number]) for number in due if not self.is_unknown_or_removed(number)]
+            await asyncio.gather(*probes)
 
     def record_slow_read(self, number: int) -> None:
         """Marks the drive as slow for SLOW_DRIVE_BACKOFF_S, after a reader gave up waiting for it."""
@@ -163,21 +175,23 @@ class DriveSet:
         all drives of other nodes are unavailable, because a single node could not commit the metadata.
         """
         now_s = math.inf if even_full else asyncio.get_running_loop().time()
-        chosen: list[tuple[int, Drive]] = []
-        taken: dict[str, int] = {}
+        candidates: list[tuple[int, Drive]] = []
+        drives_per_zone: dict[str, int] = {}
         for name in self._ring.iter_nodes_from(key):
-            known = self._known[int(name)]
-            if known.is_usable(now_s):
-                zone = known.record.zone
-                rank = taken[zone] = taken.get(zone, 0) + 1
-                chosen.append((rank, known.record))
+            status = self._known[int(name)]
+            if status.is_usable(now_s):
+                zone = status.record.zone
+                rank_in_zone = drives_per_zone.get(zone, 0) + 1
+                drives_per_zone[zone] = rank_in_zone
+                candidates.append((rank_in_zone, status.record))
         nodes = {self._known[int(name)].record.node for name in self._ring.nodes}
-        chosen_nodes = {drive.node for _, drive in chosen}
-        if len(chosen_nodes) == 1 and len(nodes) > 1:
+        usable_nodes = {drive.node for _, drive in candidates}
+        if len(usable_nodes) == 1 and len(nodes) > 1:
             return 0, []
-        chosen.sort(key=lambda item: item[0])
-        data_shards, parity_shards = fit_redundancy_to_drives(redundancy, len(chosen))
-        return data_shards, [drive.number for _, drive in chosen[: data_shards + parity_shards]]
+        # Sorting by rank puts the first drive of every zone before the second drive of any zone.
+        candidates.sort(key=lambda candidate: candidate[0])
+        data_shards, parity_shards = fit_redundancy_to_drives(redundancy, len(candidates))
+        return data_shards, [drive.number for _, drive in candidates[: data_shards + parity_shards]]
 
 
 async def _fetch_usage(drive: FragmentDrive) -> DriveUsage | None:
@@ -188,18 +202,19 @@ async def _fetch_usage(drive: FragmentDrive) -> DriveUsage | None:
         return None
 
 
-async def _probe(known: _DriveStatus) -> None:
+async def _probe(status: _DriveStatus) -> None:
     try:
         async with asyncio.timeout(PROBE_S_MAX):
-            await known.access.find_missing([FragmentName(bytes(16), 0)])
+            await status.access.find_missing([FragmentName(bytes(16), 0)])
     except OSError:  # Includes timeouts.
         return
-    known.is_away = False
+    status.is_away = False
 
 
 def fit_redundancy_to_drives(redundancy: Redundancy, drives: int) -> tuple[int, int]:
     """Returns the data and parity fragment counts that fit `drives` drives, or (0, 0) if there are too few."""
     parity = min(redundancy.parity_shards, drives - 1)
-    if parity < min(redundancy.parity_shards, 1):
+    parity_min = min(redundancy.parity_shards, 1)
+    if parity < parity_min:
         return 0, 0
     return min(redundancy.data_shards, drives - parity), parity

@@ -40,21 +40,25 @@ class StripeIo:
         """Returns a stripe's bytes in [`start`, `end`) as chunks. Raises S3Error if too few fragments remain."""
         size = layout.fragment_size(blob, stripe)
         costs = [self._drives.read_cost(layout.drive_of(blob, stripe, index)) for index in range(len(blob.drives))]
-        if blob.data_shards == 1:
-            parts = {costs.index(min(costs)): (start, end)}
+        ranges: dict[int, tuple[int, int]] = {}  # The start and end to read within each fragment, by its index.
+        if blob.data_shards == 1:  # Each fragment is a full replica.
+            cheapest = costs.index(min(costs))
+            ranges[cheapest] = start, end
         else:
-            parts = {
-                index: (max(start - index * size, 0), min(end - index * size, size))
-                for index in range(start // size, -(-end // size))
-            }
+            first_index = start // size
+            last_index = (end - 1) // size
+            for index in range(first_index, last_index + 1):
+                offset = index * size
+                ranges[index] = max(start - offset, 0), min(end - offset, size)
         # If nearly all drives are slow, the cluster is busy and extra reads would not help.
-        is_busy = len(costs) - costs.count(SLOW) < blob.data_shards
+        fast_drives = len(costs) - costs.count(SLOW)
+        is_busy = fast_drives < blob.data_shards
         tasks = {
-            index: asyncio.create_task(self.read_fragment(blob, stripe, index, *part))
-            for index, part in parts.items()
+            index: asyncio.create_task(self.read_fragment(blob, stripe, index, range_start, range_end))
+            for index, (range_start, range_end) in ranges.items()
             if is_busy or costs[index] < SLOW
         }
-        found: dict[int, Fragment] = {}
+        fragments: dict[int, Fragment] = {}
         try:
             if tasks:
                 late = await _wait_before_hedging(tasks.values(), asyncio.ALL_COMPLETED)
@@ -62,19 +66,21 @@ class StripeIo:
                     if task in late:
                         self._drives.record_slow_read(layout.drive_of(blob, stripe, index))
                     elif (fragment := task.result()) is not None:
-                        found[index] = fragment
+                        fragments[index] = fragment
         finally:
             for task in tasks.values():
                 task.cancel()
-        if len(found) < len(parts):
-            first = min(part[0] for part in parts.values())
-            last = max(part[1] for part in parts.values())
-            have = {index: fragment for index, fragment in found.items() if parts[index] == (first, last)}
-            made = await self.reconstruct(blob, stripe, parts.keys() - found.keys(), first, last, have)
-            found |= {
-                index: fragment[parts[index][0] - first : parts[index][1] - first] for index, fragment in made.items()
-            }
-        return [found[index] for index in parts]
+        if len(fragments) < len(ranges):
+            # Reconstruction needs the same range of every fragment, so it uses one that covers all requested ranges.
+            first = min(range_start for range_start, _ in ranges.values())
+            last = max(range_end for _, range_end in ranges.values())
+            have = {index: fragment for index, fragment in fragments.items() if ranges[index] == (first, last)}
+            missing = ranges.keys() - fragments.keys()
+            rebuilt = await self.reconstruct(blob, stripe, missing, first, last, have)
+            for index, data in rebuilt.items():
+                range_start, range_end = ranges[index]
+                fragments[index] = data[range_start - first : range_end - first]
+        return [fragments[index] for index in ranges]
 
     async def reconstruct(
         self, blob: Blob, stripe: int, wanted: set[int], start: int, end: int, have: dict[int, Fragment]
@@ -83,15 +89,16 @@ class StripeIo:
         read. Raises S3Error if too few fragments remain.
         """
         # Try the wanted fragments last: they were slow, but may be the only ones left.
-        rest = [index for index in range(len(blob.drives)) if index not in have]
-        rest.sort(key=lambda i: (i in wanted, self._drives.read_cost(layout.drive_of(blob, stripe, i))))
+        candidates = [index for index in range(len(blob.drives)) if index not in have]
+        candidates.sort(key=lambda i: (i in wanted, self._drives.read_cost(layout.drive_of(blob, stripe, i))))
         tasks: dict[asyncio.Task[Fragment | None], int] = {}
-        hedges = 0
+        hedges = 0  # The number of reads beyond the necessary ones. It grows whenever no read finishes in time.
         try:
             while len(have) < blob.data_shards:
-                while rest and len(have) + len(tasks) < blob.data_shards + hedges:
-                    index = rest.pop(0)
-                    tasks[asyncio.create_task(self.read_fragment(blob, stripe, index, start, end))] = index
+                while candidates and len(have) + len(tasks) < blob.data_shards + hedges:
+                    index = candidates.pop(0)
+                    read = self.read_fragment(blob, stripe, index, start, end)
+                    tasks[asyncio.create_task(read)] = index
                 if not tasks:
                     raise S3Error(
                         ErrorCode.SERVICE_UNAVAILABLE, "too many drives are unreachable or have lost this data"
@@ -107,9 +114,10 @@ class StripeIo:
         finally:
             for task in tasks:
                 task.cancel()
-        made = {index: memoryview(bytearray(end - start)) for index in sorted(wanted)}
-        self._codec(dict(list(have.items())[: blob.data_shards]), made)
-        return made
+        rebuilt = {index: memoryview(bytearray(end - start)) for index in sorted(wanted)}
+        sources = list(have.items())[: blob.data_shards]
+        self._codec(dict(sources), rebuilt)
+        return rebuilt
 
     async def read_fragment(self, blob: Blob, stripe: int, index: int, start: int, end: int) -> Fragment | None:
         """Reads a range of one fragment. Returns None if it is missing, corrupt or unreachable."""
@@ -134,17 +142,18 @@ class StripeIo:
         Returns the drives, possibly all, that failed. `buffer` must fit all fragments and stay unmodified: an abandoned
         write may still read it.
         """
-        tasks = {
-            layout.drive_of(blob, stripe, index): asyncio.create_task(
-                self.write_fragment(blob, stripe, index, fragment)
-            )
-            for index, fragment in enumerate(self._encode_fragments(blob, buffer, length))
-        }
+        tasks = {}
+        for index, fragment in enumerate(self._encode_fragments(blob, buffer, length)):
+            drive = layout.drive_of(blob, stripe, index)
+            tasks[drive] = asyncio.create_task(self.write_fragment(blob, stripe, index, fragment))
         try:
             done, pending = await asyncio.wait(tasks.values(), timeout=STRAGGLER_WAIT_S)
-            while pending and sum(task.result() for task in done) <= blob.data_shards:
-                more, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-                done |= more
+            while pending:
+                durable_fragments = sum(1 for task in done if task.result())
+                if durable_fragments > blob.data_shards:  # The stripe survives the loss of another drive.
+                    break
+                finished, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                done |= finished
         finally:
             for task in tasks.values():
                 task.cancel()
@@ -172,13 +181,14 @@ class StripeIo:
         view = memoryview(buffer)
         if data_shards == 1:
             return [view[:length]] * count
-        size = -(-length // data_shards)
-        view[length : data_shards * size] = bytes(data_shards * size - length)
+        size = (length + data_shards - 1) // data_shards
+        padded_length = data_shards * size
+        view[length:padded_length] = bytes(padded_length - length)
         fragments = [view[index * size : (index + 1) * size] for index in range(count)]
         if count > data_shards:
-            self._codec(
-                dict(enumerate(fragments[:data_shards])), dict(enumerate(fragments[data_shards:], start=data_shards))
-            )
+            data = dict(enumerate(fragments[:data_shards]))
+            parity = dict(enumerate(fragments[data_shards:], start=data_shards))
+            self._codec(data, parity)
         return fragments
 
 
@@ -190,10 +200,16 @@ async def _wait_before_hedging(
     while True:
         due_s = loop.time() + HEDGE_S
         done, late = await asyncio.wait(tasks, timeout=HEDGE_S, return_when=until)
-        if not late or (done and until == asyncio.FIRST_COMPLETED) or loop.time() < due_s + LOOP_LAG_S_MAX:
+        if not late or (done and until == asyncio.FIRST_COMPLETED):
+            return late
+        has_loop_lagged = loop.time() >= due_s + LOOP_LAG_S_MAX
+        if not has_loop_lagged:
             return late
 
 
 def stripe_buffer_size(data_shards: int, drives: int, length: int) -> int:
     """Returns the buffer size needed for all fragments of a stripe."""
-    return length if data_shards == 1 else -(-length // data_shards) * drives
+    if data_shards == 1:
+        return length
+    fragment_size = (length + data_shards - 1) // data_shards
+    return fragment_size * drives

@@ -47,13 +47,13 @@ class LocalDrive:
             return await self._store.get(key, start, None if length < 0 else start + length)
 
     async def locate(self, name: FragmentName, limit: int) -> Sequence[NeedleAddress]:
-        found: list[NeedleAddress] = []
+        locations: list[NeedleAddress] = []
         for stripe in range(name.stripe, name.stripe + limit):
             location = self._store.locate(needle_key(FragmentName(name.blob, stripe)))
             if location is None:
                 break
-            found.append(location)
-        return found
+            locations.append(location)
+        return locations
 
     async def delete(self, names: Sequence[FragmentName]) -> None:
         with _as_drive_errors():
@@ -64,8 +64,8 @@ class LocalDrive:
         return [name for name in names if self._store.stat(needle_key(name)) is None]
 
     async def list_fragments(self, after: FragmentName | None, limit: int) -> list[tuple[FragmentName, int]]:
-        found = self._store.list_needles_after(b"" if after is None else needle_key(after), limit)
-        return [(_fragment_name(each.key), each.time_s * 1000) for each in found]
+        needles = self._store.list_needles_after(b"" if after is None else needle_key(after), limit)
+        return [(_fragment_name(needle.key), needle.time_s * 1000) for needle in needles]
 
     async def digests(self) -> bytes:
         return b"".join(digest.to_bytes(8, "big") for digest in await self._store.key_digests())
@@ -95,15 +95,15 @@ class LocalDrive:
     async def run(self) -> None:
         """Reclaims the space of deleted fragments, and reopens the drive after a write failure. Never returns."""
         while True:
-            more = False
+            has_more_garbage = False
             try:
                 if self.failure is not None:
                     self._store = await self._store.reopen()
                     _log.warning("a failed drive was reopened and accepts writes", extra={"drive": self.directory})
-                more = await self._store.vacuum()
+                has_more_garbage = await self._store.vacuum()
             except OSError as error:
                 _log.warning("a drive operation failed", extra={"drive": self.directory, "reason": str(error)})
-            if not more:
+            if not has_more_garbage:
                 await asyncio.sleep(coalesced_delay_s(POLL_INTERVAL_S))
 
     async def close(self) -> None:

@@ -34,13 +34,15 @@ NUMBERED_S_MAX = 2.0
 """Maximum seconds that a request waits for a newly started node to learn its drive numbers."""
 NAMES_MAX = 10_000
 
+_ERROR_MESSAGE_BYTES_MAX = 1000
 _ERRORS = (FragmentMissing, FragmentCorrupted, DriveUnavailable, DriveFull, DriveAbsent)
 _HEAD = struct.Struct("<I16sIHIi")
 """The binary layout of a request header: drive, blob, stripe, fragment index, start and length."""
 _NAME = struct.Struct("<16sI")
 _STORED = struct.Struct("<16sIQ")
+"""An entry in the response to NAMES: blob, stripe, and the time of storage in milliseconds."""
 _USAGE = struct.Struct("<QQQ")
-_FIRST = FragmentName(bytes(16), 0)
+_ZERO_NAME = FragmentName(bytes(16), 0)
 _FENCED = 1
 """The header's `index` in a DELETE whose sender checked that the fragments are unreferenced. Older releases send 0, and
 the receiver checks instead.
@@ -75,20 +77,20 @@ class RemoteDrive:
         return msgspec.msgpack.decode(await self._call(LOCATE, name, length=limit), type=list[NeedleAddress])
 
     async def delete(self, names: Sequence[FragmentName]) -> None:
-        for at in range(0, len(names), NAMES_MAX):
-            await self._call(DELETE, index=_FENCED, payload=_pack_fragment_names(names[at : at + NAMES_MAX]))
+        for offset in range(0, len(names), NAMES_MAX):
+            await self._call(DELETE, index=_FENCED, payload=_pack_fragment_names(names[offset : offset + NAMES_MAX]))
 
     async def find_missing(self, names: Sequence[FragmentName]) -> list[FragmentName]:
-        found: list[FragmentName] = []
-        for at in range(0, len(names), NAMES_MAX):
-            found += _unpack_fragment_names(
-                await self._call(MISSING, payload=_pack_fragment_names(names[at : at + NAMES_MAX]))
-            )
-        return found
+        missing: list[FragmentName] = []
+        for offset in range(0, len(names), NAMES_MAX):
+            batch = names[offset : offset + NAMES_MAX]
+            response = await self._call(MISSING, payload=_pack_fragment_names(batch))
+            missing += _unpack_fragment_names(response)
+        return missing
 
     async def list_fragments(self, after: FragmentName | None, limit: int) -> list[tuple[FragmentName, int]]:
         # The index field flags whether `after` is set.
-        data = await self._call(NAMES, after or _FIRST, after is not None, length=min(limit, NAMES_MAX))
+        data = await self._call(NAMES, after or _ZERO_NAME, after is not None, length=min(limit, NAMES_MAX))
         return [(FragmentName(blob, stripe), stored_ms) for blob, stripe, stored_ms in _STORED.iter_unpack(data)]
 
     async def digests(self) -> bytes:
@@ -107,7 +109,7 @@ class RemoteDrive:
     async def _call(
         self,
         method: int,
-        name: FragmentName = _FIRST,
+        name: FragmentName = _ZERO_NAME,
         index: int = 0,
         start: int = 0,
         length: int = -1,
@@ -119,7 +121,8 @@ class RemoteDrive:
         except BulkError as error:
             raise DriveUnavailable(f"drive {self._number}: {error}") from error
         if answer.head:
-            raise _ERRORS[answer.head[0]](answer.head[1:].decode())
+            error_type = _ERRORS[answer.head[0]]
+            raise error_type(answer.head[1:].decode())
         return answer.payload[0]
 
 
@@ -146,15 +149,17 @@ def drive_handlers(
             if number not in drives:
                 raise DriveAbsent(f"drive {number} is not here")
             if method == DELETE and index != _FENCED and unreferenced is not None:
-                payload = memoryview(
-                    _pack_fragment_names(await unreferenced(number, _unpack_fragment_names(payload)))[0]
-                )
+                deletable = await unreferenced(number, _unpack_fragment_names(payload))
+                (packed,) = _pack_fragment_names(deletable)
+                payload = memoryview(packed)
             name = FragmentName(blob, stripe)
             return BulkResponse(payload=await _dispatch(drives[number], method, name, index, start, length, payload))
         except struct.error as error:
             raise BulkError(f"not a request for a drive: {error}", is_definite=True) from error
         except _ERRORS as error:
-            return BulkResponse(bytes([_ERRORS.index(type(error))]) + str(error).encode()[:1000])
+            error_index = _ERRORS.index(type(error))
+            message = str(error).encode()[:_ERROR_MESSAGE_BYTES_MAX]
+            return BulkResponse(bytes([error_index]) + message)
 
     return {method: partial(handle, method) for method in range(PUT, DIRECTORY + 1)}
 
@@ -169,12 +174,15 @@ async def _dispatch(
     elif method == DELETE:
         await drive.delete(_unpack_fragment_names(payload))
     elif method == MISSING:
-        return _pack_fragment_names(await drive.find_missing(_unpack_fragment_names(payload)))
+        missing = await drive.find_missing(_unpack_fragment_names(payload))
+        return _pack_fragment_names(missing)
     elif method == NAMES:
-        names = await drive.list_fragments(name if index else None, min(length, NAMES_MAX))
+        after = name if index else None  # The index field flags whether `after` is set.
+        names = await drive.list_fragments(after, min(length, NAMES_MAX))
         return [b"".join([_STORED.pack(*name, stored_ms) for name, stored_ms in names])]
     elif method == LOCATE:
-        return [msgspec.msgpack.encode(await drive.locate(name, min(length, NAMES_MAX)))]
+        addresses = await drive.locate(name, min(length, NAMES_MAX))
+        return [msgspec.msgpack.encode(addresses)]
     elif method == DIGESTS:
         return [await drive.digests()]
     else:

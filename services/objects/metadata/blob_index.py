@@ -2,8 +2,8 @@
 
 A record exists from the command that first references the blob until its garbage record is dropped.
 
-    for known in await metadata.query(ListBlobs(after=last_id, until=bytes([first + 1]))): ...
-    await metadata.propose(ReplaceBlob(bucket=known.bucket, old=known.blob, new=moved, replaced_ms=now_ms))
+    for entry in await metadata.query(ListBlobs(after=last_id, until=bytes([first + 1]))): ...
+    await metadata.propose(ReplaceBlob(bucket=entry.bucket, old=entry.blob, new=moved, replaced_ms=now_ms))
 """
 
 from collections.abc import Sequence
@@ -20,6 +20,8 @@ from services.objects.metadata.uploads import decode_part
 from services.objects.records import Blob, BlobIndexEntry
 
 LISTED_MAX = 2000
+_ABOVE_ALL_IDS = keys.ABOVE_UTF8_BYTE * 17
+"""A bound that is greater than every blob ID, which has 16 bytes."""
 _decode = Decoder(BlobIndexEntry).decode
 
 
@@ -27,7 +29,7 @@ class ListBlobs(Query[list[BlobIndexEntry]], kw_only=True, tag="ListBlobs"):
     """Lists the blobs of all buckets in ID order, including garbage."""
 
     after: bytes = b""
-    until: bytes = keys.ABOVE_UTF8_BYTE * 17
+    until: bytes = _ABOVE_ALL_IDS
     """The exclusive upper bound of the listed blob IDs."""
     limit: int = LISTED_MAX
 
@@ -35,16 +37,17 @@ class ListBlobs(Query[list[BlobIndexEntry]], kw_only=True, tag="ListBlobs"):
         return None
 
     def answer(self, state: ShardState) -> Steps[list[BlobIndexEntry]]:
-        found: list[BlobIndexEntry] = []
-        rest: bytes | None = keys.blob(self.after + b"\0" if self.after else b"")
-        while rest is not None and len(found) < self._page_size:
-            rows, rest = state.engine.scan_page(rest, keys.blob(self.until))
-            found += [_decode(data) for _, data in rows]
+        entries: list[BlobIndexEntry] = []
+        first_id = self.after + b"\0" if self.after else b""
+        cursor: bytes | None = keys.blob(first_id)
+        while cursor is not None and len(entries) < self._page_size:
+            rows, cursor = state.engine.scan_page(cursor, keys.blob(self.until))
+            entries += [_decode(data) for _, data in rows]
             yield
-        return found[: self._page_size]
+        return entries[: self._page_size]
 
     def merge(self, answers: Sequence[list[BlobIndexEntry]]) -> list[BlobIndexEntry]:
-        return list(islice(merge(*answers, key=lambda known: known.blob.id), self._page_size))
+        return list(islice(merge(*answers, key=lambda entry: entry.blob.id), self._page_size))
 
     @property
     def _page_size(self) -> int:
@@ -56,7 +59,7 @@ class CountBlobs(Query[int], kw_only=True, tag="CountBlobs"):
 
     drives: list[int]
     start: bytes = b""
-    until: bytes = keys.ABOVE_UTF8_BYTE * 17
+    until: bytes = _ABOVE_ALL_IDS
     """The exclusive upper bound of the counted blob IDs."""
 
     def shard(self, shards: int) -> int | None:
@@ -64,14 +67,16 @@ class CountBlobs(Query[int], kw_only=True, tag="CountBlobs"):
 
     def answer(self, state: ShardState) -> Steps[int]:
         wanted = set(self.drives)
-        found = 0
-        rest: bytes | None = keys.blob(self.start)
-        while rest is not None:
-            rows, rest = state.engine.scan_page(rest, keys.blob(self.until))
-            blobs = [_decode(data) for _, data in rows]
-            found += sum(bool(known.place) and not wanted.isdisjoint(known.blob.drives) for known in blobs)
+        count = 0
+        cursor: bytes | None = keys.blob(self.start)
+        while cursor is not None:
+            rows, cursor = state.engine.scan_page(cursor, keys.blob(self.until))
+            for _, data in rows:
+                entry = _decode(data)
+                if entry.place and not wanted.isdisjoint(entry.blob.drives):  # Garbage has no place.
+                    count += 1
             yield
-        return found
+        return count
 
     def merge(self, answers: Sequence[int]) -> int:
         return sum(answers)
@@ -86,11 +91,11 @@ class FindBlobs(Query[list[BlobIndexEntry]], kw_only=True, tag="FindBlobs"):
         return None
 
     def answer(self, state: ShardState) -> list[BlobIndexEntry]:
-        found = [state.get(keys.blob(blob_id)) for blob_id in self.ids]
-        return [_decode(data) for data in found if data is not None]
+        records = [state.get(keys.blob(blob_id)) for blob_id in self.ids]
+        return [_decode(data) for data in records if data is not None]
 
     def merge(self, answers: Sequence[list[BlobIndexEntry]]) -> list[BlobIndexEntry]:
-        return [known for answer in answers for known in answer]
+        return [entry for answer in answers for entry in answer]
 
 
 class ReplaceBlob(Command[bool], kw_only=True, tag="ReplaceBlob"):
@@ -106,22 +111,24 @@ class ReplaceBlob(Command[bool], kw_only=True, tag="ReplaceBlob"):
 
     def apply(self, state: ShardState) -> bool:
         data = state.get(keys.blob(self.old.id))
-        known = None if data is None else _decode(data)
-        if known is None or not known.place or known.blob != self.old:
+        entry = None if data is None else _decode(data)
+        if entry is None or not entry.place or entry.blob != self.old:
             return False
-        if known.place.startswith(b"p"):
-            data = state.get(known.place)
+        if entry.place.startswith(b"p"):  # A part references the blob.
+            data = state.get(entry.place)
             if data is None:
                 return False
-            state.put(known.place, encode(replace(decode_part(data), content=self.new)))
-        elif not versions.replace_content(state, known.place, self.new):
+            part = replace(decode_part(data), content=self.new)
+            state.put(entry.place, encode(part))
+        elif not versions.replace_content(state, entry.place, self.new):
             return False
         former: set[int] = set()
         if self.new.id == self.old.id:
             # Older releases do move blobs back to former drives.
-            former = {*known.former_drives, *self.old.drives}.difference(self.new.drives)
+            former = {*entry.former_drives, *self.old.drives}.difference(self.new.drives)
             versions.mark_moved_fragments_garbage(state, self.old, self.new, self.replaced_ms)
         else:
             versions.mark_garbage(state, self.old, self.replaced_ms)
-        state.put(keys.blob(self.new.id), encode(replace(known, blob=self.new, former_drives=tuple(sorted(former)))))
+        updated = replace(entry, blob=self.new, former_drives=tuple(sorted(former)))
+        state.put(keys.blob(self.new.id), encode(updated))
         return True

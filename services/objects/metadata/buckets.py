@@ -50,8 +50,8 @@ class DeleteBucket(Command[None], tag="DeleteBucket"):
     def apply(self, state: ShardState) -> None:
         bucket = state.get_bucket(self.bucket)
         counters = [
-            keys.counter(bucket.number, what)
-            for what in (versions.VERSIONS, versions.MARKERS_AND_UPLOADS, versions.BYTES)
+            keys.counter(bucket.number, kind)
+            for kind in (versions.VERSIONS, versions.MARKERS_AND_UPLOADS, versions.BYTES)
         ]
         if any(state.count(counter) for counter in counters):
             raise S3Error(ErrorCode.BUCKET_NOT_EMPTY, BucketName=self.bucket)
@@ -136,18 +136,19 @@ class ListBuckets(Query[list[Bucket]], kw_only=True, tag="ListBuckets"):
     limit: int = BUCKETS_LISTED_MAX
 
     def answer(self, state: ShardState) -> list[Bucket]:
-        low = keys.bucket(self.after) + b"\0" if self.after else b""
-        begin = keys.bucket(self.prefix)
-        found = (_decode_bucket(data) for _, data in state.scan(max(low, begin), begin + keys.ABOVE_UTF8_BYTE))
-        own = (bucket for bucket in found if self.owner in ("", bucket.owner))
-        return list(islice(own, min(self.limit, BUCKETS_LISTED_MAX)))
+        after_key = keys.bucket(self.after) + b"\0" if self.after else b""
+        prefix_key = keys.bucket(self.prefix)
+        rows = state.scan(max(after_key, prefix_key), prefix_key + keys.ABOVE_UTF8_BYTE)
+        buckets = (_decode_bucket(data) for _, data in rows)
+        owned = (bucket for bucket in buckets if self.owner in ("", bucket.owner))
+        return list(islice(owned, min(self.limit, BUCKETS_LISTED_MAX)))
 
     def shard(self, shards: int) -> None:
         return None
 
     def merge(self, answers: Sequence[list[Bucket]]) -> list[Bucket]:
-        found = sorted(chain.from_iterable(answers), key=lambda bucket: bucket.name)
-        return found[: min(self.limit, BUCKETS_LISTED_MAX)]
+        buckets = sorted(chain.from_iterable(answers), key=lambda bucket: bucket.name)
+        return buckets[: min(self.limit, BUCKETS_LISTED_MAX)]
 
 
 class BucketUsage(msgspec.Struct, frozen=True):

@@ -106,11 +106,12 @@ class RegisterDrive(Command[Drive], kw_only=True, tag="RegisterDrive"):
 
     def apply(self, state: ShardState) -> Drive:
         drives = _read_all_records(state, DRIVES, _drive)
-        known = next((drive for drive in drives if drive.id == self.drive.id), None)
-        if known is None:
-            drive = replace(self.drive, number=1 + max((drive.number for drive in drives), default=0))
+        registered = next((drive for drive in drives if drive.id == self.drive.id), None)
+        if registered is None:
+            last_number = max((drive.number for drive in drives), default=0)
+            drive = replace(self.drive, number=last_number + 1)
         else:
-            drive = replace(self.drive, number=known.number, state=known.state)
+            drive = replace(self.drive, number=registered.number, state=registered.state)
         state.put(_drive_key(drive.number), encode(drive))
         return drive
 
@@ -147,10 +148,10 @@ class PutSecretIfAbsent(Command[bytes], kw_only=True, tag="KeepSecret"):
 
     def apply(self, state: ShardState) -> bytes:
         key = keys.cluster_record_key(_SECRETS, self.name)
-        kept = state.get(key)
-        if kept is None:
+        stored = state.get(key)
+        if stored is None:
             state.put(key, self.secret)
-        return self.secret if kept is None else kept
+        return self.secret if stored is None else stored
 
 
 class GetSecret(Query[bytes | None], kw_only=True, tag="GetSecret"):

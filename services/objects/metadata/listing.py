@@ -25,7 +25,7 @@ class _VersionHeader(msgspec.Struct, array_like=True):
     sequence: int
 
 
-_sequence = msgspec.msgpack.Decoder(_VersionHeader).decode
+_decode_version_header = msgspec.msgpack.Decoder(_VersionHeader).decode
 
 LIMIT_MAX = 1000
 STEP_ROWS = 500
@@ -73,8 +73,8 @@ class ListingCursor:
 
     def read_batch(self) -> None:
         assert self.rest is not None, "the source is exhausted"
-        part, self.rest = self._state.engine.scan_page(self.rest, self._high)
-        self.rows = self._parse(part)
+        batch, self.rest = self._state.engine.scan_page(self.rest, self._high)
+        self.rows = self._parse(batch)
         self.at = 0
 
     def skip_to(self, low: bytes) -> None:
@@ -103,26 +103,17 @@ def collect_page(
     limit = min(limit, LIMIT_MAX)
     if limit <= 0:
         return page
-    start = prefix.encode()
-    fold = delimiter.encode()
-    low = after.encode()
-    place = after_place
-    if after and (folded := _common_prefix(low, start, fold)):
-        low = folded + keys.ABOVE_UTF8_BYTE
-        place = None
-    elif after and place is None:
-        low += b"\0"
-    if low < start:
-        low = start
-        place = None
+    key_prefix = prefix.encode()
+    key_delimiter = delimiter.encode()
+    start_key, start_place = _start_position(key_prefix, key_delimiter, after.encode(), after_place)
     for source in sources:
-        source.seek(low, place or b"", start + keys.ABOVE_UTF8_BYTE)
-    # A version that became current since the last page may lie before that position.
-    seen = (low, place or b"")
-    last_key = None if place is None else low
-    last = (b"", b"")
-    is_prefix = False
-    count = 0
+        source.seek(start_key, start_place or b"", key_prefix + keys.ABOVE_UTF8_BYTE)
+    start_position = (start_key, start_place or b"")
+    previous_key = None if start_place is None else start_key
+    # The last entry on the page, after which the next page starts. A common prefix has no place.
+    last_entry_key = b""
+    last_entry_place: bytes | None = b""
+    entries = 0
     effort = 0
     while True:
         for source in sources:
@@ -135,29 +126,49 @@ def collect_page(
         ready = [source for source in sources if source.at < len(source.rows)]
         if not ready:
             return page
-        source = ready[0] if len(ready) == 1 else min(ready, key=_next_row)
+        source = ready[0] if len(ready) == 1 else min(ready, key=_next_row)  # Saves a call with a single source.
         key, place, data = source.rows[source.at]
         source.at += 1
         effort += 1
-        is_latest = key != last_key
-        last_key = key
-        if place and (key, place) <= seen:
+        is_latest = key != previous_key
+        previous_key = key
+        # A version that became current since the last page may lie before the start position.
+        if place and (key, place) <= start_position:
             continue
-        folded = _common_prefix(key, start, fold) if fold else b""
-        if count == limit:
-            page.next_key = last[0].decode()
-            page.next_place = None if is_prefix else last[1]
+        if entries == limit:
+            page.next_key = last_entry_key.decode()
+            page.next_place = last_entry_place
             return page
-        count += 1
-        is_prefix = bool(folded)
-        if folded:
-            page.prefixes.append(folded.decode())
-            last = folded, b""
-            for each in sources:
-                each.skip_to(folded + keys.ABOVE_UTF8_BYTE)
+        entries += 1
+        common_prefix = _common_prefix(key, key_prefix, key_delimiter) if key_delimiter else b""
+        if common_prefix:
+            page.prefixes.append(common_prefix.decode())
+            last_entry_key = common_prefix
+            last_entry_place = None
+            for source in sources:
+                source.skip_to(common_prefix + keys.ABOVE_UTF8_BYTE)
         else:
             page.rows.append(ListingRow(key, place, data, is_latest))
-            last = key, place
+            last_entry_key = key
+            last_entry_place = place
+
+
+def _start_position(
+    prefix: bytes, delimiter: bytes, after: bytes, after_place: bytes | None
+) -> tuple[bytes, bytes | None]:
+    """Returns the first key of a page, and the place within it after which the page starts, or None for all rows."""
+    key = after
+    place = after_place
+    if after:
+        common_prefix = _common_prefix(after, prefix, delimiter)
+        if common_prefix:  # All keys under it have been listed as one entry.
+            key = common_prefix + keys.ABOVE_UTF8_BYTE
+            place = None
+        elif place is None:
+            key = after + b"\0"
+    if key < prefix:
+        return prefix, None
+    return key, place
 
 
 def _next_row(source: ListingCursor) -> SourceRow:
@@ -166,15 +177,19 @@ def _next_row(source: ListingCursor) -> SourceRow:
 
 def _common_prefix(key: bytes, prefix: bytes, delimiter: bytes) -> bytes:
     """Returns the key's common prefix up to the first delimiter after `prefix`, or empty bytes if there is none."""
-    cut = key.find(delimiter, len(prefix)) if delimiter and key.startswith(prefix) else -1
-    return key[: cut + len(delimiter)] if cut >= 0 else b""
+    if not delimiter or not key.startswith(prefix):
+        return b""
+    position = key.find(delimiter, len(prefix))
+    if position < 0:
+        return b""
+    return key[: position + len(delimiter)]
 
 
 def current_version_cursors(state: ShardState, bucket: Bucket) -> list[ListingCursor]:
     """Returns the listing cursor over a bucket's current object versions."""
 
-    def parse(part: list[tuple[bytes, bytes]]) -> list[SourceRow]:
-        return [(key[keys.KEY_OFFSET :], b"", data) for key, data in part]
+    def parse(batch: list[tuple[bytes, bytes]]) -> list[SourceRow]:
+        return [(key[keys.KEY_OFFSET :], b"", data) for key, data in batch]
 
     return [ListingCursor(state, lambda key: keys.current_version_key(bucket.number, key), parse)]
 
@@ -182,11 +197,14 @@ def current_version_cursors(state: ShardState, bucket: Bucket) -> list[ListingCu
 def all_version_cursors(state: ShardState, bucket: Bucket) -> list[ListingCursor]:
     """Returns the listing cursors over all versions and delete markers, newest first within each key."""
 
-    def parse_current(part: list[tuple[bytes, bytes]]) -> list[SourceRow]:
-        return [(key[keys.KEY_OFFSET :], keys.invert_sequence(_sequence(data).sequence), data) for key, data in part]
+    def parse_current(batch: list[tuple[bytes, bytes]]) -> list[SourceRow]:
+        return [
+            (key[keys.KEY_OFFSET :], keys.invert_sequence(_decode_version_header(data).sequence), data)
+            for key, data in batch
+        ]
 
-    def parse_noncurrent(part: list[tuple[bytes, bytes]]) -> list[SourceRow]:
-        return [(*keys.split_noncurrent_key(key), data) for key, data in part]
+    def parse_noncurrent(batch: list[tuple[bytes, bytes]]) -> list[SourceRow]:
+        return [(*keys.split_noncurrent_key(key), data) for key, data in batch]
 
     return [
         _CurrentVersionCursor(state, lambda key: keys.current_version_key(bucket.number, key), parse_current),
@@ -204,10 +222,10 @@ class _CurrentVersionCursor(ListingCursor):
 def upload_cursors(state: ShardState, bucket: Bucket) -> list[ListingCursor]:
     """Returns the listing cursor over incomplete uploads, ordered by object key and then by upload ID."""
 
-    def parse(part: list[tuple[bytes, bytes]]) -> list[SourceRow]:
+    def parse(batch: list[tuple[bytes, bytes]]) -> list[SourceRow]:
         return [
             (keys.decode_terminated_key(key[keys.KEY_OFFSET : -UPLOAD_ID_BYTES]), key[-UPLOAD_ID_BYTES:], data)
-            for key, data in part
+            for key, data in batch
         ]
 
     return [ListingCursor(state, lambda key: keys.incomplete_upload_key(bucket.number, key), parse)]

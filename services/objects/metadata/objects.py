@@ -28,10 +28,10 @@ class PutObject(Command[Version], kw_only=True, tag="PutObject"):
     def apply(self, state: ShardState, origin: EventOrigin = UNKNOWN_ORIGIN) -> Version:
         bucket = state.get_bucket(self.bucket)
         key = self.key.encode()
-        before = versions.get_current(state, bucket, key)
+        current = versions.get_current(state, bucket, key)
         if self.condition != ALWAYS:
-            versions.check_condition(self.condition, before)
-        version = versions.add_version(state, bucket, key, self.version, before)
+            versions.check_condition(self.condition, current)
+        version = versions.add_version(state, bucket, key, self.version, current)
         name = f"ObjectCreated:{origin.operation or 'Put'}"
         record_event(state, bucket, name, self.key, version, origin, version.modified_ms)
         return version
@@ -61,24 +61,27 @@ class DeleteObject(Command[DeleteResult], kw_only=True, tag="DeleteObject"):
     def apply(self, state: ShardState, origin: EventOrigin = UNKNOWN_ORIGIN) -> DeleteResult:
         bucket = state.get_bucket(self.bucket)
         key = self.key.encode()
-        group = LIFECYCLE if origin.operation == LIFECYCLE else "ObjectRemoved"
-        found = None
-        if self.version_id is not None or self.condition != ALWAYS or bucket.versioning is Versioning.NEVER:
-            found = versions.find(state, bucket, key, self.version_id)
-            if found is not None:
-                versions.check_condition(self.condition, found[1])
-        if self.version_id is None and bucket.versioning is not Versioning.NEVER:
+        event_type = LIFECYCLE if origin.operation == LIFECYCLE else "ObjectRemoved"
+        adds_marker = self.version_id is None and bucket.versioning is not Versioning.NEVER
+        located = None
+        if not adds_marker or self.condition != ALWAYS:
+            located = versions.find(state, bucket, key, self.version_id)
+            if located is not None:
+                _, version = located
+                versions.check_condition(self.condition, version)
+        if adds_marker:
+            current = versions.get_current(state, bucket, key)
             marker = Version(modified_ms=self.deleted_ms, owner=self.owner)
-            marker = versions.add_version(state, bucket, key, marker, versions.get_current(state, bucket, key))
-            record_event(state, bucket, f"{group}:DeleteMarkerCreated", self.key, marker, origin, self.deleted_ms)
-            return DeleteResult(marker.id, True)
-        if found is None:
-            return DeleteResult(self.version_id, False)
-        place, version = found
+            marker = versions.add_version(state, bucket, key, marker, current)
+            record_event(state, bucket, f"{event_type}:DeleteMarkerCreated", self.key, marker, origin, self.deleted_ms)
+            return DeleteResult(marker.id, is_marker=True)
+        if located is None:
+            return DeleteResult(self.version_id, is_marker=False)
+        place, version = located
         versions.check_version_deletable(version, self.deleted_ms, bypasses_governance=self.bypasses_governance)
         versions.remove(state, bucket, key, place, version, self.deleted_ms)
-        record_event(state, bucket, f"{group}:Delete", self.key, version, origin, self.deleted_ms)
-        return DeleteResult(self.version_id, version.content is None)
+        record_event(state, bucket, f"{event_type}:Delete", self.key, version, origin, self.deleted_ms)
+        return DeleteResult(self.version_id, is_marker=version.content is None)
 
 
 class _VersionChange(Command[ResultT_co], kw_only=True):
@@ -89,18 +92,21 @@ class _VersionChange(Command[ResultT_co], kw_only=True):
     key: str
     version_id: int | None = None
 
-    def _update_version(self, state: ShardState, change: Callable[[Version], Version], judged: int = 0) -> Version:
-        """Applies `change` to an object version. `judged` is the sequence number of the authorized version, or 0 for
-        any. Raises S3Error, with ConditionalRequestConflict on a mismatch.
+    def _update_version(
+        self, state: ShardState, change: Callable[[Version], Version], authorized_sequence: int = 0
+    ) -> Version:
+        """Applies `change` to an object version. Raises S3Error.
+
+        The error is ConditionalRequestConflict unless `authorized_sequence` is the version's sequence number or 0.
         """
-        found = versions.find(state, state.get_bucket(self.bucket), self.key.encode(), self.version_id)
+        located = versions.find(state, state.get_bucket(self.bucket), self.key.encode(), self.version_id)
         is_latest = self.version_id is None
-        if found is None:
+        if located is None:
             raise S3Error(ErrorCode.NO_SUCH_KEY if is_latest else ErrorCode.NO_SUCH_VERSION, Key=self.key)
-        place, version = found
+        place, version = located
         if version.content is None:
             raise S3Error(ErrorCode.NO_SUCH_KEY if is_latest else ErrorCode.METHOD_NOT_ALLOWED, Key=self.key)
-        if judged not in (0, version.sequence):
+        if authorized_sequence not in (0, version.sequence):
             raise S3Error(ErrorCode.CONDITIONAL_REQUEST_CONFLICT, Key=self.key)
         version = change(version)
         state.put(place, encode(version))
@@ -111,6 +117,7 @@ class SetObjectTags(_VersionChange[Version], kw_only=True, tag="SetObjectTags"):
     """Replaces the tags of a version."""
 
     judged: int = 0
+    """The sequence number of the version for which the request was authorized, or 0 for any."""
     tags: dict[str, str]
 
     def apply(self, state: ShardState, origin: EventOrigin = UNKNOWN_ORIGIN) -> Version:
@@ -124,6 +131,7 @@ class SetObjectAcl(_VersionChange[Version], kw_only=True, tag="SetObjectAcl"):
     """A command that replaces the access control list of an object version."""
 
     judged: int = 0
+    """The sequence number of the version for which the request was authorized, or 0 for any."""
     acl: bytes
 
     def apply(self, state: ShardState, origin: EventOrigin = UNKNOWN_ORIGIN) -> Version:
@@ -151,7 +159,8 @@ class SetRetention(_VersionChange[Version], kw_only=True, tag="SetRetention"):
         new = self.retention
         if old is not None and old.until_ms > self.now_ms:
             is_weaker = new is None or new.mode != old.mode or new.until_ms < old.until_ms
-            if is_weaker and not (old.mode == "GOVERNANCE" and self.bypasses_governance):
+            may_bypass = old.mode == "GOVERNANCE" and self.bypasses_governance
+            if is_weaker and not may_bypass:
                 raise S3Error(ErrorCode.ACCESS_DENIED, "The object is locked.")
         return replace(version, retention=new)
 
@@ -195,10 +204,13 @@ class GetObject(Query[VersionLookup], kw_only=True, tag="GetObject"):
             version = versions.get_latest(state, bucket, key)
             is_latest = True
         else:
-            found = versions.find(state, bucket, key, self.version_id)
-            version = None if found is None else found[1]
-            top = versions.get_latest(state, bucket, key) if version is not None else None
-            is_latest = top is not None and version is not None and top.sequence == version.sequence
+            version = None
+            is_latest = False
+            located = versions.find(state, bucket, key, self.version_id)
+            if located is not None:
+                _, version = located
+                latest = versions.get_latest(state, bucket, key)
+                is_latest = latest is not None and latest.sequence == version.sequence
         if version is not None and (self.with_data or isinstance(version.content, Parts)):
             versions.load_content(state, version)
         return VersionLookup(bucket, version, is_latest)
@@ -238,10 +250,10 @@ class ListObjects(Query[Listing], kw_only=True, tag="ListObjects"):
 
     def answer(self, state: ShardState) -> Steps[Listing]:
         bucket = state.get_bucket(self.bucket)
-        rows = listing.current_version_cursors(state, bucket)
-        page = yield from listing.collect_page(rows, self.prefix, self.delimiter, self.after, None, self.limit)
-        found = [ListedVersion(row.key.decode(), versions.decode_version(row.data)) for row in page.rows]
-        return Listing(bucket, found, page.prefixes, page.next_key)
+        cursors = listing.current_version_cursors(state, bucket)
+        page = yield from listing.collect_page(cursors, self.prefix, self.delimiter, self.after, None, self.limit)
+        listed = [ListedVersion(row.key.decode(), versions.decode_version(row.data)) for row in page.rows]
+        return Listing(bucket, listed, page.prefixes, page.next_key)
 
 
 class ListVersions(Query[Listing], kw_only=True, tag="ListVersions"):
@@ -256,19 +268,26 @@ class ListVersions(Query[Listing], kw_only=True, tag="ListVersions"):
 
     def answer(self, state: ShardState) -> Steps[Listing]:
         bucket = state.get_bucket(self.bucket)
-        after = None if self.after_version_id < 0 else self._resume_position(state, bucket)
-        rows = listing.all_version_cursors(state, bucket)
-        page = yield from listing.collect_page(rows, self.prefix, self.delimiter, self.after, after, self.limit)
-        found = [ListedVersion(row.key.decode(), versions.decode_version(row.data), row.is_latest) for row in page.rows]
+        after_place = None if self.after_version_id < 0 else self._resume_position(state, bucket)
+        cursors = listing.all_version_cursors(state, bucket)
+        page = yield from listing.collect_page(
+            cursors, self.prefix, self.delimiter, self.after, after_place, self.limit
+        )
+        listed = [
+            ListedVersion(row.key.decode(), versions.decode_version(row.data), row.is_latest) for row in page.rows
+        ]
         next_version_id = -1 if page.next_place is None else keys.decode_inverted_sequence(page.next_place)
-        return Listing(bucket, found, page.prefixes, page.next_key, next_version_id)
+        return Listing(bucket, listed, page.prefixes, page.next_key, next_version_id)
 
     def _resume_position(self, state: ShardState, bucket: Bucket) -> bytes | None:
         """Returns the encoded sequence number of version `after_version_id`, or None for a missing null version."""
         if self.after_version_id != NULL_VERSION:
             return keys.invert_sequence(min(self.after_version_id, keys.SEQUENCE_MAX))
-        found = versions.find(state, bucket, self.after.encode(), NULL_VERSION)
-        return None if found is None else keys.invert_sequence(found[1].sequence)
+        located = versions.find(state, bucket, self.after.encode(), NULL_VERSION)
+        if located is None:
+            return None
+        _, null_version = located
+        return keys.invert_sequence(null_version.sequence)
 
 
 class GetParts(Query[list[Part]], kw_only=True, tag="PartsOf"):
@@ -278,7 +297,7 @@ class GetParts(Query[list[Part]], kw_only=True, tag="PartsOf"):
     numbers: tuple[int, ...]
 
     def answer(self, state: ShardState) -> list[Part]:
-        found = [state.get(keys.part(self.upload, number)) for number in self.numbers]
-        if None in found:
+        records = [state.get(keys.part(self.upload, number)) for number in self.numbers]
+        if None in records:
             raise S3Error(ErrorCode.NO_SUCH_UPLOAD)
-        return [decode_part(data) for data in found if data is not None]
+        return [decode_part(data) for data in records if data is not None]

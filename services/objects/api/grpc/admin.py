@@ -62,18 +62,19 @@ class ObjectsAdmin(AdminServicer):
     async def Verify(self, request: pb.VerifyRequest, context: Context) -> AsyncIterator[pb.VerifyResponse]:  # noqa: N802
         unreachable: set[int] = set()
         async with _map_errors_to_status(context):
-            rest = range(FIRST_BYTES)
-            span = INITIAL_GROUPS_PER_COMPARISON
-            while rest:
-                found = await compare_metadata_with_drives(self._metadata, self._drives, rest[:span], self._now_ms())
-                rest = rest[span:]
-                span = next_prefix_batch_size(span, found)
-                for drive in sorted(set(found.unreachable) - unreachable):
+            remaining = range(FIRST_BYTES)
+            batch_size = INITIAL_GROUPS_PER_COMPARISON
+            while remaining:
+                prefixes = remaining[:batch_size]
+                comparison = await compare_metadata_with_drives(self._metadata, self._drives, prefixes, self._now_ms())
+                remaining = remaining[batch_size:]
+                batch_size = next_prefix_batch_size(batch_size, comparison)
+                for drive in sorted(set(comparison.unreachable) - unreachable):
                     yield pb.VerifyResponse(finding=pb.Finding(kind=pb.Finding.UNREACHABLE, drive=drive))
-                unreachable.update(found.unreachable)
-                async for finding in _findings_to_proto(found, self._drives, self._metadata):
+                unreachable.update(comparison.unreachable)
+                async for finding in _findings_to_proto(comparison, self._drives, self._metadata):
                     yield pb.VerifyResponse(finding=finding)
-                yield pb.VerifyResponse(progress=1 - len(rest) / FIRST_BYTES)
+                yield pb.VerifyResponse(progress=1 - len(remaining) / FIRST_BYTES)
 
     async def Repair(self, request: pb.RepairRequest, context: Context) -> AsyncIterator[pb.WorkProgress]:  # noqa: N802
         async for progress in self._run_scan(context, rebalances=False):
@@ -86,34 +87,39 @@ class ObjectsAdmin(AdminServicer):
     async def _run_scan(self, context: Context, *, rebalances: bool) -> AsyncIterator[pb.WorkProgress]:
         """Starts a blob scan on all leaders and streams its progress. The scans continue if the client disconnects."""
         async with _map_errors_to_status(context):
-            wanted = await start_repair_scans(self._metadata, self._now_ms(), rebalances=rebalances)
+            started = await start_repair_scans(self._metadata, self._now_ms(), rebalances=rebalances)
             is_over = False
             while not is_over:
                 await asyncio.sleep(POLL_INTERVAL_S)
-                walks = await self._metadata.query(GetScanProgress())
-                done = [now.ended_ms >= walk.begun_ms for now, walk in zip(walks, wanted, strict=True)]
+                scans = await self._metadata.query(GetScanProgress())
+                done = [current.ended_ms >= scan.begun_ms for current, scan in zip(scans, started, strict=True)]
                 is_over = all(done)
-                yield _scan_progress(walks, done)
+                yield _scan_progress(scans, done)
 
     async def Drives(self, request: pb.DrivesRequest, context: Context) -> pb.DrivesResponse:  # noqa: N802
         async with _map_errors_to_status(context):
             drives = await self._metadata.query(ListDrives())
-            walks = await self._metadata.query(GetScanProgress())
+            scans = await self._metadata.query(GetScanProgress())
         members = {member.name for member in self._identity.members}
         drives = [drive for drive in drives if drive.node in members or drive.state is not DriveState.GONE]
-        lacking = sum((Counter(walk.lacking) for walk in walks), Counter[int]())
+        lacking = sum((Counter(scan.lacking) for scan in scans), Counter[int]())
         usages = await self._drives.usages()
-        shown = await asyncio.gather(
+        messages = await asyncio.gather(
             *(self._drive_to_proto(drive, lacking[drive.number], usages.get(drive.number)) for drive in drives)
         )
-        spare = count_degraded_blobs(walks)
-        if spare is None:
-            return pb.DrivesResponse(drives=shown, counting=True)
-        unreadable = sum(number for left, number in spare.items() if left < 0)
-        return pb.DrivesResponse(drives=shown, endangered=spare.total(), last_chance=spare[0], unreadable=unreadable)
+        blobs_by_spare_shards = count_degraded_blobs(scans)
+        if blobs_by_spare_shards is None:
+            return pb.DrivesResponse(drives=messages, counting=True)
+        unreadable = sum(blobs for spare_shards, blobs in blobs_by_spare_shards.items() if spare_shards < 0)
+        return pb.DrivesResponse(
+            drives=messages,
+            endangered=blobs_by_spare_shards.total(),
+            last_chance=blobs_by_spare_shards[0],
+            unreadable=unreadable,
+        )
 
     async def _drive_to_proto(self, drive: Drive, lacking: int, usage: DriveUsage | None) -> pb.Drive:
-        shown = pb.Drive(
+        message = pb.Drive(
             number=drive.number,
             node=drive.node,
             zone=drive.zone,
@@ -123,9 +129,9 @@ class ObjectsAdmin(AdminServicer):
             directory=await self._directory(drive.number),
         )
         if usage is not None:
-            shown.reachable = True
-            shown.shards, shown.used_bytes, shown.free_bytes = usage
-        return shown
+            message.reachable = True
+            message.shards, message.used_bytes, message.free_bytes = usage
+        return message
 
     async def SetDriveState(  # noqa: N802
         self, request: pb.SetDriveStateRequest, context: Context
@@ -141,54 +147,56 @@ class ObjectsAdmin(AdminServicer):
         return int(self._clock.wall_s() * 1000)
 
 
-async def _object_key(metadata: Metadata, known: BlobIndexEntry, upload_keys: dict[bytes, str]) -> str:
+async def _object_key(metadata: Metadata, entry: BlobIndexEntry, upload_keys: dict[bytes, str]) -> str:
     """Returns the key of the object that refers to a blob, or an empty string for an incomplete upload. `upload_keys`
     caches the results by upload ID.
     """
-    if not (upload := keys.upload_id_of(known.place)):
-        return keys.object_key_of(known.place)
+    if not (upload := keys.upload_id_of(entry.place)):
+        return keys.object_key_of(entry.place)
     if upload not in upload_keys:
         upload_keys[upload] = ""
         with suppress(S3Error):  # A member of release 0.4 rejects the query.
-            upload_keys[upload] = await metadata.query(GetCompletedUploadKey(bucket=known.bucket, upload=upload))
+            upload_keys[upload] = await metadata.query(GetCompletedUploadKey(bucket=entry.bucket, upload=upload))
     return upload_keys[upload]
 
 
 async def _findings_to_proto(
-    found: ComparisonResult, drives: DriveSet, metadata: Metadata
+    comparison: ComparisonResult, drives: DriveSet, metadata: Metadata
 ) -> AsyncIterator[pb.Finding]:
     gone = {drive.number for drive in drives.drive_records if drive.state is DriveState.GONE}
     upload_keys: dict[bytes, str] = {}
-    for known in found.blobs:
-        blob = known.blob
-        lacking = found.lacking.get(known.blob.id, {})
+    for entry in comparison.blobs:
+        blob = entry.blob
+        lacking = comparison.lacking.get(entry.blob.id, {})
         lost = lacking | {drive: layout.stripe_count(blob) for drive in blob.drives if drive in gone}
         # A blob that can be read without the drives that are gone only waits for their replacement.
-        reported = lost if len(blob.drives) - len(lost) < blob.data_shards else lacking
-        key = await _object_key(metadata, known, upload_keys) if reported else ""
+        is_unreadable = len(blob.drives) - len(lost) < blob.data_shards
+        reported = lost if is_unreadable else lacking
+        key = await _object_key(metadata, entry, upload_keys) if reported else ""
         for drive, shards in reported.items():
             yield pb.Finding(
                 kind=pb.Finding.MISSING,
                 drive=drive,
-                blob=known.blob.id.hex(),
-                bucket=known.bucket,
+                blob=entry.blob.id.hex(),
+                bucket=entry.bucket,
                 key=key,
                 shards=shards,
             )
-    for drive, names in (*found.orphans.items(), *found.abandoned.items()):
+    for drive, names in (*comparison.orphans.items(), *comparison.abandoned.items()):
         for blob_id, shards in Counter(name.blob for name in names).items():
             yield pb.Finding(kind=pb.Finding.ORPHANED, drive=drive, blob=blob_id.hex(), shards=shards)
 
 
-def _scan_progress(walks: Sequence[ScanProgress], done: Sequence[bool]) -> pb.WorkProgress:
-    left = 0
-    for number, (walk, is_done) in enumerate(zip(walks, done, strict=True)):
-        firsts = blob_prefixes_to_repair(number, len(walks))
-        left += 0 if is_done else firsts.stop - max(walk.position, firsts.start)
+def _scan_progress(scans: Sequence[ScanProgress], done: Sequence[bool]) -> pb.WorkProgress:
+    prefixes_left = 0
+    for number, (scan, is_done) in enumerate(zip(scans, done, strict=True)):
+        prefixes = blob_prefixes_to_repair(number, len(scans))
+        if not is_done:
+            prefixes_left += prefixes.stop - max(scan.position, prefixes.start)
     return pb.WorkProgress(
-        progress=1 - left / FIRST_BYTES,
-        repaired=sum(walk.repaired for walk in walks),
-        lacking=sum(sum(walk.lacking.values()) for walk in walks),
+        progress=1 - prefixes_left / FIRST_BYTES,
+        repaired=sum(scan.repaired for scan in scans),
+        lacking=sum(sum(scan.lacking.values()) for scan in scans),
     )
 
 
@@ -197,5 +205,5 @@ async def _map_errors_to_status(context: Context) -> AsyncIterator[None]:
     try:
         yield
     except S3Error as error:
-        is_wrong = error.code is ErrorCode.INVALID_ARGUMENT
-        await context.abort(StatusCode.INVALID_ARGUMENT if is_wrong else StatusCode.UNAVAILABLE, error.message)
+        is_invalid = error.code is ErrorCode.INVALID_ARGUMENT
+        await context.abort(StatusCode.INVALID_ARGUMENT if is_invalid else StatusCode.UNAVAILABLE, error.message)

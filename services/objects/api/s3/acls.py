@@ -14,6 +14,8 @@ from services.objects.metadata.cluster import ListUsers
 from services.objects.metadata.objects import SetObjectAcl
 from services.objects.records import Bucket, User
 
+_PRIVATE_CANNED_ACLS = ("private", "bucket-owner-read", "bucket-owner-full-control")
+
 
 async def acl_from_request(call: S3Request, bucket: Bucket, owner: str) -> bytes | None:
     """Returns the ACL in the request's headers for a resource owned by `owner`, or None if there is none.
@@ -27,16 +29,10 @@ async def acl_from_request(call: S3Request, bucket: Bucket, owner: str) -> bytes
 
 def authorize_initial_acl(call: S3Request, action: str) -> None:
     """Raises S3Error (AccessDenied) if a shared user opens a new resource to others without permission for `action`."""
-    is_private = call.headers.get("x-amz-acl", "private") in (
-        "private",
-        "bucket-owner-read",
-        "bucket-owner-full-control",
-    )
-    if (
-        call.requester is not None
-        and not owns_new_resources(call.requester)
-        and (not is_private or has_grant_headers(call.headers))
-    ):
+    if call.requester is None or owns_new_resources(call.requester):
+        return
+    is_private = call.headers.get("x-amz-acl", "private") in _PRIVATE_CANNED_ACLS
+    if not is_private or has_grant_headers(call.headers):
         call.require_grant(action)
 
 
@@ -96,7 +92,9 @@ async def _put_object_acl(call: S3Request) -> S3Response:
     set_acl = SetObjectAcl(
         bucket=call.bucket, key=call.key, version_id=call.version_id, judged=version.sequence, acl=encoded
     )
-    return S3Response(200, version_headers(await call.store.metadata.propose(await with_origin(call, set_acl))))
+    command = await with_origin(call, set_acl)
+    updated = await call.store.metadata.propose(command)
+    return S3Response(200, version_headers(updated))
 
 
 OPERATIONS = (

@@ -42,7 +42,8 @@ SESSION_TOKEN = "x-amz-security-token"  # noqa: S105 - a header name
 _KeyFinder = Callable[[str], Awaitable[tuple[AccessKey, User]]]
 _SIGNATURE_PARAMETERS = frozenset([*QUERY_PARAMETERS, "X-Amz-Security-Token", "X-Amz-Content-Sha256"])
 _OTHER_APIS = frozenset({*OWNERS, STS}) - {S3}
-_OTHERS_IN_QUERY = frozenset(["content-md5", "content-type"])
+_CONTENT_HEADERS = frozenset(["content-md5", "content-type"])
+_EXPIRES_DIGITS_MAX = 18
 
 
 class AuthenticatedUser(NamedTuple):
@@ -98,9 +99,12 @@ async def authenticate(
     """Verifies the signature and returns the sender, or None for an unsigned request. Raises S3Error."""
     token = session_token_of(sent.headers, sent.query)
     try:
-        if root is not None and root.accepts_any_credentials and (sender := _accept_any(root, token, now_s, sent)):
-            return sender
-        return await _authenticate(partial(find_access_key, metadata, shared, token, root=root), now_s, sent)
+        if root is not None and root.accepts_any_credentials:
+            sender = _accept_any(root, token, now_s, sent)
+            if sender is not None:
+                return sender
+        find_key = partial(find_access_key, metadata, shared, token, root=root)
+        return await _authenticate(find_key, now_s, sent)
     except SignatureError as error:
         raise S3Error(ErrorCode(error.code), error.message, **error.details) from error
 
@@ -110,13 +114,13 @@ def session_token_of(headers: Mapping[str, str], query: Mapping[str, str]) -> st
     return headers.get(SESSION_TOKEN) or query.get("X-Amz-Security-Token") or query.get(SESSION_TOKEN, "")
 
 
-def _accept_any(root: RootAccess, token: str, now_s: float, sent: SignedRequest) -> AuthenticatedUser | None:
+def _accept_any(root: RootAccess, token: str, now_s: float, request: SignedRequest) -> AuthenticatedUser | None:
     """Returns root for a request with any AWS signature, and None for one without. Presigned URLs still expire."""
-    query = sent.query
-    if (authorization := sent.headers.get("authorization")) is not None:
+    query = request.query
+    if (authorization := request.headers.get("authorization")) is not None:
         if not authorization.startswith(("AWS ", "AWS4-")):
             return None
-        if (payload := sent.headers.get("x-amz-content-sha256")) is not None:
+        if (payload := request.headers.get("x-amz-content-sha256")) is not None:
             check_content_sha256(payload)
         session = root.find_unverified_session(authorization, token) if token else None
         return AuthenticatedUser(ROOT if session is None else _session_user(session), _ANY_CHUNK_SIGNATURE)
@@ -133,14 +137,14 @@ def _session_user(session: RootSession) -> RootSessionUser:
     return RootSessionUser(id=ROOT.id, name=ROOT.name, is_root=True, session=session)
 
 
-async def _authenticate(find_key: _KeyFinder, now_s: float, sent: SignedRequest) -> AuthenticatedUser | None:
-    headers = sent.headers
-    query = sent.query
+async def _authenticate(find_key: _KeyFinder, now_s: float, request: SignedRequest) -> AuthenticatedUser | None:
+    headers = request.headers
+    query = request.query
     authorization = headers.get("authorization")
     payload = headers.get("x-amz-content-sha256")
     if authorization is not None:
         if authorization.startswith("AWS "):
-            return await _authenticate_header_v2(find_key, now_s, sent, authorization)
+            return await _authenticate_header_v2(find_key, now_s, request, authorization)
         time, signed = parse_header_signature(authorization, headers, now_s)
         if payload is None:
             raise S3Error(ErrorCode.INVALID_REQUEST, "Missing required header for this request: x-amz-content-sha256")
@@ -149,21 +153,24 @@ async def _authenticate(find_key: _KeyFinder, now_s: float, sent: SignedRequest)
         time, signed = parse_query_signature(query, now_s)
         payload = payload or query.get("X-Amz-Content-Sha256") or UNSIGNED_PAYLOAD
     elif "AWSAccessKeyId" in query:
-        return await _authenticate_query_v2(find_key, now_s, sent)
+        return await _authenticate_query_v2(find_key, now_s, request)
     else:
         return None
     check_signed_headers(signed.signed_names, headers)
     access_key, user = await find_key(signed.access_key)
-    parameters = canonical_query(query, sent.repeated)
-    request = canonical_request(sent.method, sent.path, parameters, headers, signed.signed_names, payload)
-    key = verify_signature(access_key.secret, signed, time, request)
+    parameters = canonical_query(query, request.repeated)
+    canonical = canonical_request(request.method, request.path, parameters, headers, signed.signed_names, payload)
+    key = verify_signature(access_key.secret, signed, time, canonical)
     # Whoever receives another API's request, such as an identity token, must not be able to replay it against S3.
     api = signed.scope.service
-    if api in _OTHER_APIS and sent.is_s3 and (not authorization or "Action" in query or api in (STS, "iam", SCHEDULER)):
-        raise S3Error(ErrorCode.ACCESS_DENIED, f"The request is signed for {api}, not for s3.")
+    if api in _OTHER_APIS and request.is_s3:
+        is_presigned = not authorization
+        may_be_replayed = is_presigned or "Action" in query or api in (STS, "iam", SCHEDULER)
+        if may_be_replayed:
+            raise S3Error(ErrorCode.ACCESS_DENIED, f"The request is signed for {api}, not for s3.")
     if authorization is None:
         return AuthenticatedUser(user, None, access_key.id)
-    signer = ChunkSignatureVerifier(key, time, signed.scope, signed.signature, signed.access_key, request)
+    signer = ChunkSignatureVerifier(key, time, signed.scope, signed.signature, signed.access_key, canonical)
     return AuthenticatedUser(user, signer, access_key.id)
 
 
@@ -171,29 +178,36 @@ async def find_access_key(
     metadata: Metadata, shared: SharedUsers | None, session_token: str, key_id: str, root: RootAccess | None = None
 ) -> tuple[AccessKey, User]:
     """Returns an access key and its user. Raises S3Error (InvalidAccessKeyId)."""
-    if session_token and root is not None and (session := root.find_session(key_id, session_token)) is not None:
-        return AccessKey(id=key_id, secret=session.secret, user=ROOT.id, created_ms=0), _session_user(session)
-    found = shared.find_access_key(key_id, session_token) if shared is not None else None
-    found = found or await metadata.query(GetAccessKey(id=key_id), fresh=False)
-    if found is None:  # The local replica may not have a new key yet.
-        found = await metadata.query(GetAccessKey(id=key_id))
-    if found is None:
+    if session_token and root is not None:
+        session = root.find_session(key_id, session_token)
+        if session is not None:
+            return AccessKey(id=key_id, secret=session.secret, user=ROOT.id, created_ms=0), _session_user(session)
+    key_and_user = None
+    if shared is not None:
+        key_and_user = shared.find_access_key(key_id, session_token)
+    if key_and_user is None:
+        key_and_user = await metadata.query(GetAccessKey(id=key_id), fresh=False)
+    if key_and_user is None:  # The local replica may not have a new key yet.
+        key_and_user = await metadata.query(GetAccessKey(id=key_id))
+    if key_and_user is None:
         raise S3Error(ErrorCode.INVALID_ACCESS_KEY_ID, AWSAccessKeyId=key_id)
-    return found
+    return key_and_user
 
 
 async def _authenticate_header_v2(
-    find_key: _KeyFinder, now_s: float, sent: SignedRequest, authorization: str
+    find_key: _KeyFinder, now_s: float, request: SignedRequest, authorization: str
 ) -> AuthenticatedUser:
     access_key, _, signature = authorization.removeprefix("AWS ").strip().rpartition(":")
-    headers = sent.headers
+    headers = request.headers
     time = headers.get("x-amz-date") or headers.get("date") or ""
     check_skew(time, parse_http_date_s(time), now_s)
-    return await _verify_v2(find_key, sent, access_key, signature, "" if "x-amz-date" in headers else time)
+    signed_date = "" if "x-amz-date" in headers else time
+    return await _verify_v2(find_key, request, access_key, signature, signed_date)
 
 
-async def _authenticate_query_v2(find_key: _KeyFinder, now_s: float, sent: SignedRequest) -> AuthenticatedUser:
-    return await _verify_v2(find_key, sent, *_parse_query_v2(sent.query, now_s))
+async def _authenticate_query_v2(find_key: _KeyFinder, now_s: float, request: SignedRequest) -> AuthenticatedUser:
+    access_key, signature, expires = _parse_query_v2(request.query, now_s)
+    return await _verify_v2(find_key, request, access_key, signature, expires)
 
 
 def _parse_query_v2(query: Mapping[str, str], now_s: float) -> tuple[str, str, str]:
@@ -201,7 +215,8 @@ def _parse_query_v2(query: Mapping[str, str], now_s: float) -> tuple[str, str, s
     access_key = query["AWSAccessKeyId"]
     signature = query.get("Signature")
     expires = query.get("Expires", "")
-    if not signature or not (expires.isascii() and expires.isdigit() and len(expires) <= 18):
+    is_expiry_valid = expires.isascii() and expires.isdigit() and len(expires) <= _EXPIRES_DIGITS_MAX
+    if not signature or not is_expiry_valid:
         raise S3Error(
             ErrorCode.ACCESS_DENIED,
             "Query-string authentication requires the Signature, Expires and AWSAccessKeyId parameters",
@@ -213,19 +228,20 @@ def _parse_query_v2(query: Mapping[str, str], now_s: float) -> tuple[str, str, s
 
 
 async def _verify_v2(
-    find_key: _KeyFinder, sent: SignedRequest, access_key: str, signature: str, date: str
+    find_key: _KeyFinder, request: SignedRequest, access_key: str, signature: str, date: str
 ) -> AuthenticatedUser:
     key, user = await find_key(access_key)
-    headers = {**headers_in_query(sent.query), **sent.headers}
+    headers = {**headers_in_query(request.query), **request.headers}
 
+    resources = [request.resource]
     # For a bucket, boto3 signs a path with a trailing slash but sends it without one.
-    resources: tuple[str, ...] = (
-        (sent.resource, f"{sent.resource}/") if sent.resource.count("/") == 1 else (sent.resource,)
-    )
-    if sent.raw_path not in ("", sent.path):
-        resources += (sent.resource.removesuffix(sent.path) + sent.raw_path,)
+    if request.resource.count("/") == 1:
+        resources.append(f"{request.resource}/")
+    if request.raw_path not in ("", request.path):
+        bucket_prefix = request.resource.removesuffix(request.path)
+        resources.append(bucket_prefix + request.raw_path)
     texts = [
-        latin1_to_utf8(signature_v2.string_to_sign(sent.method, resource, sent.query, headers, date))
+        latin1_to_utf8(signature_v2.string_to_sign(request.method, resource, request.query, headers, date))
         for resource in resources
     ]
     if not any(signatures_equal(signature_v2.sign(key.secret, text), signature) for text in texts):
@@ -236,14 +252,15 @@ async def _verify_v2(
 def headers_in_query(query: Mapping[str, str]) -> dict[str, str]:
     """Returns the headers that a presigned URL carries as query parameters."""
     named = {name.lower(): value for name, value in query.items() if name not in _SIGNATURE_PARAMETERS}
-    return {name: value for name, value in named.items() if name.startswith("x-amz-") or name in _OTHERS_IN_QUERY}
+    return {name: value for name, value in named.items() if name.startswith("x-amz-") or name in _CONTENT_HEADERS}
 
 
 def signing_name(query: Mapping[str, str], headers: Mapping[str, str]) -> str:
     """Returns the service name in the signature of Version 4 that `authenticate` verifies, or an empty string."""
     if (authorization := headers.get("authorization")) is None:
         credential = query.get("X-Amz-Credential", "") if "X-Amz-Signature" in query else ""
-        return credential.rpartition("/")[0].rpartition("/")[2]
+        without_terminator = credential.rpartition("/")[0]  # KEY/DATE/REGION/SERVICE
+        return without_terminator.rpartition("/")[2]
     try:
         return parse_authorization(authorization).scope.service
     except SignatureError:

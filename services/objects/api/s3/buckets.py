@@ -38,14 +38,15 @@ BUCKETS_MAX = 10_000
 _MFA_DELETE = "mfa-delete"
 """The setting that exists once a request has disabled MFA delete. S3 reports that state only then."""
 _NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
-_PREFIXES = ("xn--", "sthree-", "amzn-s3-demo-")
-_SUFFIXES = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
+_RESERVED_PREFIXES = ("xn--", "sthree-", "amzn-s3-demo-")
+_RESERVED_SUFFIXES = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
 
 
 def check_bucket_name(name: str) -> None:
     """Raises S3Error (InvalidBucketName) for names that S3 does not allow."""
-    valid = _NAME.fullmatch(name) and ".." not in name and not name.startswith(_PREFIXES)
-    if valid and not name.endswith(_SUFFIXES):
+    is_well_formed = _NAME.fullmatch(name) and ".." not in name
+    is_reserved = name.startswith(_RESERVED_PREFIXES) or name.endswith(_RESERVED_SUFFIXES)
+    if is_well_formed and not is_reserved:
         try:
             IPv4Address(name)
         except AddressValueError:
@@ -59,20 +60,21 @@ async def _list_buckets(call: S3Request) -> S3Response:
     limit = call.int_parameter("max-buckets", BUCKETS_MAX, BUCKETS_MAX)
     prefix = call.query.get("prefix", "")
     after = call.query.get("continuation-token", "")
-    wanted = ListBuckets(owner=call.requester.id, prefix=prefix, after=after, limit=limit + 1)
-    found = await _visible_buckets(call, wanted, call.query.get("bucket-region"))
+    query = ListBuckets(owner=call.requester.id, prefix=prefix, after=after, limit=limit + 1)
+    visible = await _visible_buckets(call, query, call.query.get("bucket-region"))
     # S3 reports regions only if the request has at least one parameter.
     has_parameter = any(name in call.query for name in ("max-buckets", "prefix", "continuation-token", "bucket-region"))
     buckets: list[tuple[str, Content]] = []
-    for bucket in found[:limit]:
+    for bucket in visible[:limit]:
         fields = [("Name", bucket.name), ("CreationDate", format_iso_time(bucket.created_ms))]
         if has_parameter:
             fields.append(("BucketRegion", region_of(bucket, call.store.region)))
         buckets.append(("Bucket", [*fields, ("BucketArn", _arn(bucket.name))]))
     owner: Content = [("ID", call.requester.id), ("DisplayName", call.requester.name)]
     content: list[tuple[str, Content]] = [("Owner", owner), ("Buckets", buckets)]
-    if len(found) > limit > 0:
-        content.append(("ContinuationToken", found[limit - 1].name))
+    is_truncated = len(visible) > limit
+    if is_truncated and limit > 0:
+        content.append(("ContinuationToken", visible[limit - 1].name))
     if prefix:
         content.append(("Prefix", prefix))
     return xml_response("ListAllMyBucketsResult", content)
@@ -82,14 +84,14 @@ def _arn(bucket: str) -> str:
     return f"arn:aws:s3:::{bucket}"
 
 
-async def _visible_buckets(call: S3Request, wanted: ListBuckets, region: str | None) -> list[Bucket]:
+async def _visible_buckets(call: S3Request, query: ListBuckets, region: str | None) -> list[Bucket]:
     """Returns the user's own buckets, and those that a shared user's grants or IAM policies let it see."""
     user = call.requester
     metadata = call.store.metadata
     may_see_others = isinstance(user, SharedUser) or (user and user.is_root and call.store.users is not None)
     if not may_see_others and region is None:
-        return await metadata.query(wanted)
-    owner = "" if may_see_others else wanted.owner
+        return await metadata.query(query)
+    owner = "" if may_see_others else query.owner
 
     def is_visible(bucket: Bucket) -> bool:
         if region not in (None, region_of(bucket, call.store.region)):
@@ -99,14 +101,15 @@ async def _visible_buckets(call: S3Request, wanted: ListBuckets, region: str | N
         verdict = user.evaluate(call.access_request("s3:ListAllMyBuckets", bucket))
         return verdict is PolicyVerdict.ALLOWED or bucket.owner == user.id or user.can_read_part_of(bucket.name)
 
-    found: list[Bucket] = []
-    after = wanted.after
-    while len(found) < wanted.limit and (
-        page := await metadata.query(ListBuckets(owner=owner, prefix=wanted.prefix, after=after))
-    ):
-        found += filter(is_visible, page)
+    visible: list[Bucket] = []
+    after = query.after
+    while len(visible) < query.limit:
+        page = await metadata.query(ListBuckets(owner=owner, prefix=query.prefix, after=after))
+        if not page:
+            break
+        visible += filter(is_visible, page)
         after = page[-1].name
-    return found
+    return visible
 
 
 async def _create_bucket(call: S3Request) -> S3Response:
@@ -116,39 +119,37 @@ async def _create_bucket(call: S3Request) -> S3Response:
     constraint, tags = _parse_bucket_configuration(await call.read_document())
     region = chosen_region(constraint, signing_region(call.http))
     _check_namespace(call, region or call.store.region)
-    if (lock_header := call.headers.get("x-amz-bucket-object-lock-enabled", "").lower()) not in ("", "true", "false"):
+    lock_header = call.headers.get("x-amz-bucket-object-lock-enabled", "").lower()
+    if lock_header not in ("", "true", "false"):
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "x-amz-bucket-object-lock-enabled must be true or false.")
     object_lock = lock_header == "true"
     call.context = {"s3:locationconstraint": [constraint] if constraint else None, **tag_condition_keys(tags or {})}
     await _authorize_creation(call, tags, object_lock=object_lock)
-    owner = (
-        ROOT.id
-        if isinstance(call.requester, SharedUser) and not owns_new_resources(call.requester)
-        else call.requester.id
-    )
+    owner = call.requester.id
+    if isinstance(call.requester, SharedUser) and not owns_new_resources(call.requester):
+        owner = ROOT.id
     settings = await _initial_settings(call, owner)
     if tags is not None:
         settings[TAGGING] = render_tagging(tags)
-    not_compared = {REGION: region.encode()} if region else {}
+    # Unlike `settings`, these are not compared with those of an existing bucket.
+    generated_settings = {REGION: region.encode()} if region else {}
     if call.store.has_random_version_ids:
-        not_compared[SEQUENCE_OFFSET] = random_sequence_offset(call.store.random)
+        generated_settings[SEQUENCE_OFFSET] = random_sequence_offset(call.store.random)
     create = CreateBucket(
         bucket=call.bucket,
         owner=owner,
         created_ms=call.store.now_ms(),
         object_lock=object_lock,
-        settings=settings | not_compared,
+        settings=settings | generated_settings,
     )
     try:
         await call.store.metadata.propose(create)
     except S3Error as error:
-        if (
-            error.code is not ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU
-            or (constraint or call.store.region) != UNCONSTRAINED
-            or call.store.follows_minio
-        ):
-            raise
         # In us-east-1, S3 lets an owner create a bucket again, but the request fails if its settings differ.
+        is_us_east_1 = (constraint or call.store.region) == UNCONSTRAINED
+        may_create_again = is_us_east_1 and not call.store.follows_minio
+        if error.code is not ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU or not may_create_again:
+            raise
         bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
         names = {ACL, OWNERSHIP, *settings}
         if any(bucket.settings.get(name) != settings.get(name) for name in names):
@@ -170,12 +171,14 @@ def _parse_bucket_configuration(document: bytes) -> tuple[str, dict[str, str] | 
     """Returns the location constraint, which may be empty, and the tags of a new bucket. Raises S3Error."""
     if not document:
         return "", None
-    wanted = parse(document, "CreateBucketConfiguration")
-    if wanted.find("Location") or wanted.find("Bucket"):
+    configuration = parse(document, "CreateBucketConfiguration")
+    if configuration.find("Location") or configuration.find("Bucket"):
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, "Directory buckets are not supported.")
-    tags = wanted.find("Tags")
-    region = wanted.child_text("LocationConstraint") or ""
-    return region, read_tags(tags.find_all("Tag"), BUCKET_TAGS_MAX) if tags and tags.children else None
+    tags = configuration.find("Tags")
+    region = configuration.child_text("LocationConstraint") or ""
+    if not tags or not tags.children:
+        return region, None
+    return region, read_tags(tags.find_all("Tag"), BUCKET_TAGS_MAX)
 
 
 async def _authorize_creation(call: S3Request, tags: dict[str, str] | None, *, object_lock: bool) -> None:
@@ -209,7 +212,8 @@ async def _initial_settings(call: S3Request, owner: str) -> dict[str, bytes]:
 
 
 async def _head_bucket(call: S3Request) -> S3Response:
-    headers = call.region_headers(await call.store.metadata.query(GetBucket(bucket=call.bucket)))
+    bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
+    headers = call.region_headers(bucket)
     return S3Response(200, headers | {"x-amz-bucket-arn": _arn(call.bucket), "x-amz-access-point-alias": "false"})
 
 
@@ -221,19 +225,29 @@ async def _delete_bucket(call: S3Request) -> S3Response:
     except S3Error as error:
         if error.code is not ErrorCode.BUCKET_NOT_EMPTY:
             raise
-        if (await metadata.query(ListVersions(bucket=call.bucket, limit=1))).versions:
+        listing = await metadata.query(ListVersions(bucket=call.bucket, limit=1))
+        if listing.versions:
             raise
-        # Incomplete multipart uploads are deleted with the bucket.
-        while uploads := (await metadata.query(ListUploads(bucket=call.bucket))).uploads:
-            for each in uploads:
-                abort = AbortUpload(bucket=call.bucket, key=each.key, upload=each.id, aborted_ms=call.store.now_ms())
-                await metadata.propose(abort)
+        await _abort_uploads(call)
         await metadata.propose(delete)
     return S3Response(204)
 
 
+async def _abort_uploads(call: S3Request) -> None:
+    """Aborts the bucket's incomplete multipart uploads, which are deleted with the bucket."""
+    metadata = call.store.metadata
+    while True:
+        page = await metadata.query(ListUploads(bucket=call.bucket))
+        if not page.uploads:
+            return
+        for upload in page.uploads:
+            abort = AbortUpload(bucket=call.bucket, key=upload.key, upload=upload.id, aborted_ms=call.store.now_ms())
+            await metadata.propose(abort)
+
+
 async def _get_location(call: S3Request) -> S3Response:
-    region = region_of(await call.store.metadata.query(GetBucket(bucket=call.bucket)), call.store.region)
+    bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
+    region = region_of(bucket, call.store.region)
     return xml_response("LocationConstraint", "" if region == UNCONSTRAINED else region)
 
 
@@ -246,11 +260,11 @@ async def _get_versioning(call: S3Request) -> S3Response:
 
 
 async def _put_versioning(call: S3Request) -> S3Response:
-    wanted = parse(await call.read_document(), "VersioningConfiguration")
-    mfa_delete = (wanted.child_text("MfaDelete"), wanted.child_text("MFADelete"))
+    configuration = parse(await call.read_document(), "VersioningConfiguration")
+    mfa_delete = (configuration.child_text("MfaDelete"), configuration.child_text("MFADelete"))
     if "Enabled" in mfa_delete:
         raise S3Error(ErrorCode.NOT_IMPLEMENTED)
-    status = wanted.child_text("Status")
+    status = configuration.child_text("Status")
     states = {"Enabled": Versioning.ENABLED, "Suspended": Versioning.SUSPENDED}
     if status not in states:
         raise malformed_xml_error()

@@ -36,7 +36,8 @@ class BodySource(Protocol):
     async def read(self, size_max: int) -> bytes:
         """Returns the next bytes: at least one, unless the body has ended."""
         buffer = memoryview(bytearray(size_max))
-        return bytes(buffer[: await self.read_into(buffer)])
+        size = await self.read_into(buffer)
+        return bytes(buffer[:size])
 
 
 class ChunkedBody:
@@ -50,8 +51,10 @@ class ChunkedBody:
         self._read_ahead = b""
         self.left = 0
         """Bytes remaining in the current chunk."""
-        self._chunks = self._size = 0
-        """The number of chunk headers read, and the chunk size in bytes that the last header declared."""
+        self._chunks = 0
+        """The number of chunk headers read."""
+        self._size = 0
+        """The chunk size in bytes that the last header declared."""
         self._signature = ""
         self._digest = sha256()
         self._has_ended = False
@@ -64,8 +67,10 @@ class ChunkedBody:
         """
         filled = 0
         while filled < len(buffer):
-            if self.left == 0 and not await self._next_chunk():
-                break
+            if self.left == 0:
+                has_chunk = await self._next_chunk()
+                if not has_chunk:
+                    break
             target = buffer[filled : filled + self.left]
             if self._read_ahead:
                 size = min(len(self._read_ahead), len(target))
@@ -93,16 +98,17 @@ class ChunkedBody:
             return False
         if self._chunks:
             self._verify_chunk_signature()
-            if await self._read_line():
+            excess_data = await self._read_line()
+            if excess_data:
                 raise _incomplete_body_error()
-        before = self._size
+        previous_size = self._size
         self._parse_chunk_header(await self._read_line())
         if self._size == 0:
             self._has_ended = True
             self._verify_chunk_signature()
             await self._read_trailer()
-        elif self._signer is not None and self._chunks > 1 and before < SIGNED_BYTES_MIN:
-            raise S3Error(ErrorCode.INVALID_CHUNK_SIZE_ERROR, Chunk=str(self._chunks), BadChunkSize=str(before))
+        elif self._signer is not None and self._chunks > 1 and previous_size < SIGNED_BYTES_MIN:
+            raise S3Error(ErrorCode.INVALID_CHUNK_SIZE_ERROR, Chunk=str(self._chunks), BadChunkSize=str(previous_size))
         return self._size > 0
 
     def _parse_chunk_header(self, head: bytes) -> None:
@@ -110,8 +116,10 @@ class ChunkedBody:
         name, _, signature = parameter.partition(b"=")
         if _SIZE.fullmatch(size.strip()) is None:
             raise _incomplete_body_error()
-        if self._signer is not None and (not signature or (name.strip() == b"chunk-signature" and b";" in signature)):
-            raise _incomplete_body_error()
+        if self._signer is not None:
+            has_more_parameters = name.strip() == b"chunk-signature" and b";" in signature
+            if not signature or has_more_parameters:
+                raise _incomplete_body_error()
         self._chunks += 1
         self.left = self._size = int(size, 16)
         self._signature = signature.decode("latin-1").strip()

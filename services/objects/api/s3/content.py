@@ -60,15 +60,16 @@ def _with_encryption(fill: Fill, sealing: DataKey) -> Fill:
 
     async def encrypt(buffer: memoryview) -> int:
         # Not in place: the plaintext may still be hashed while the next chunk is read.
-        read = memoryview(bytearray(len(buffer)))
-        size = await fill(read)
-        cipher.transform_into(read[:size], buffer[:size])
+        plaintext = memoryview(bytearray(len(buffer)))
+        size = await fill(plaintext)
+        cipher.transform_into(plaintext[:size], buffer[:size])
         return size
 
     return encrypt
 
 
 async def _store_body_of_unknown_length(store: ObjectStore, payload: Payload, read: Fill) -> Blob | InlineData:
+    """Inlines a body that ends within `inline_max` bytes. Otherwise streams it, starting with the bytes read so far."""
     head = memoryview(bytearray(store.inline_max + 1))
     size = await read(head)
     if size <= store.inline_max:
@@ -79,7 +80,9 @@ async def _store_body_of_unknown_length(store: ObjectStore, payload: Payload, re
         taken = min(len(head), len(buffer))
         buffer[:taken] = head[:taken]
         head = head[taken:]
-        size = taken + await read(buffer[taken:]) if taken < len(buffer) else taken
+        size = taken
+        if taken < len(buffer):
+            size += await read(buffer[taken:])
         if payload.size > UPLOAD_BYTES_MAX:
             raise S3Error(ErrorCode.ENTITY_TOO_LARGE, MaxSizeAllowed=str(UPLOAD_BYTES_MAX))
         return size
@@ -103,13 +106,13 @@ async def commit_content(store: ObjectStore, stored: UncommittedContent, command
     """
     failpoint(BEFORE_KEEP)
     try:
-        kept = await store.metadata.propose(command)
+        result = await store.metadata.propose(command)
     except S3Error as error:
         if isinstance(stored.content, Blob) and error.code not in _INDETERMINATE_ERRORS:
             await store.data.delete(stored.content)
         raise
     failpoint(AFTER_KEEP)
-    return kept
+    return result
 
 
 async def read_content(
@@ -122,8 +125,8 @@ async def read_content(
     elif isinstance(content, Parts):
         with store.data.readers.pin(content.upload):
             async for part, part_start, part_end in _parts_in_range(store, bucket, content, start, end):
-                sealed = sealing and DataKey(sealing.key, part.nonce)
-                async for chunk in read_content(store, bucket, part.content, part_start, part_end, sealed):
+                part_key = sealing and DataKey(sealing.key, part.nonce)
+                async for chunk in read_content(store, bucket, part.content, part_start, part_end, part_key):
                     yield chunk
     else:
         cipher = None if sealing is None else sealing.cipher(start)
@@ -136,14 +139,16 @@ async def _parts_in_range(
     store: ObjectStore, bucket: str, content: Parts, start: int, end: int
 ) -> AsyncIterator[tuple[Part, int, int]]:
     """Yields each part that overlaps the range, with the start and end offsets within that part."""
-    wanted: list[tuple[int, int, int]] = []
+    ranges: list[tuple[int, int, int]] = []
     offset = 0
     for number, size in zip(content.numbers, content.sizes, strict=True):
         if offset < end and offset + size > start:
-            wanted.append((number, max(0, start - offset), min(size, end - offset)))
+            part_start = max(0, start - offset)
+            part_end = min(size, end - offset)
+            ranges.append((number, part_start, part_end))
         offset += size
-    for first in range(0, len(wanted), PARTS_PER_QUERY):
-        group = wanted[first : first + PARTS_PER_QUERY]
+    for first in range(0, len(ranges), PARTS_PER_QUERY):
+        group = ranges[first : first + PARTS_PER_QUERY]
         numbers = tuple(number for number, _, _ in group)
         parts = await store.metadata.query(GetParts(bucket=bucket, upload=content.upload, numbers=numbers))
         for part, (_, part_start, part_end) in zip(parts, group, strict=True):

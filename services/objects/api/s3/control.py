@@ -51,14 +51,16 @@ def _tags_of(bucket: Bucket) -> dict[str, str]:
 
 async def _list_tags(call: S3Request) -> S3Response:
     await _authorize(call, "s3:ListTagsForResource", "s3:GetBucketTagging", {})
-    tags = _tags_of(await call.store.metadata.query(GetBucket(bucket=call.bucket)))
+    bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
+    tags = _tags_of(bucket)
     elements: Content = [("Tag", [("Key", key), ("Value", tags[key])]) for key in sorted(tags)]
     body = render("ListTagsForResourceResult", [("Tags", elements)], namespace=NAMESPACE)
     return S3Response(200, {"content-type": XML}, body)
 
 
 async def _tag_resource(call: S3Request) -> S3Response:
-    elements = check_elements(parse(await call.read_document(), "TagResourceRequest")).find("Tags")
+    document = parse(await call.read_document(), "TagResourceRequest")
+    elements = check_elements(document).find("Tags")
     if elements is None:
         raise malformed_xml_error()
     added = read_tags(elements.find_all("Tag"), BUCKET_TAGS_MAX)

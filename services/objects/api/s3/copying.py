@@ -66,17 +66,18 @@ async def find_source(call: S3Request) -> CopySource:
     """Returns the object in `x-amz-copy-source` after checking read access and conditions. Raises S3Error."""
     bucket, key, version_id = parse_source(call)
     await call.authorize("s3:GetObject", bucket, key, version_id)
-    record, found = await call.find_version(bucket, key, version_id)
+    record, version = await call.find_version(bucket, key, version_id)
     call.check_owner(record, "x-amz-source-expected-bucket-owner")
-    if found.content is None:
+    if version.content is None:
         if version_id is not None:
             message = "The source of a copy request may not specifically refer to a delete marker by version id."
             raise S3Error(ErrorCode.INVALID_REQUEST, message)
         raise S3Error(ErrorCode.NO_SUCH_KEY, Key=key)
-    if evaluate_preconditions(call.headers, found, _CONDITIONS) is not ConditionVerdict.GO_ON:
+    if evaluate_preconditions(call.headers, version, _CONDITIONS) is not ConditionVerdict.GO_ON:
         raise S3Error(ErrorCode.PRECONDITION_FAILED)
-    reading_tags = call.access_request("s3:GetObjectTagging", record, key, found, version_id)
-    return CopySource(bucket, key, found, bool(found.tags) and is_explicitly_denied(reading_tags))
+    reading_tags = call.access_request("s3:GetObjectTagging", record, key, version, version_id)
+    are_tags_denied = bool(version.tags) and is_explicitly_denied(reading_tags)
+    return CopySource(bucket, key, version, are_tags_denied)
 
 
 async def store_copy(
@@ -86,8 +87,8 @@ async def store_copy(
     if end - start > UPLOAD_BYTES_MAX:
         message = "The specified copy source is larger than the maximum allowable size for a copy source"
         raise S3Error(ErrorCode.INVALID_REQUEST, f"{message}: {UPLOAD_BYTES_MAX}")
-    source_sealed = await resolve_data_key(call.store, source.version.encryption, call.headers, SOURCE)
-    pieces = ContentSource(call.store, source.bucket, source.version, start, end, source_sealed)
+    source_data_key = await resolve_data_key(call.store, source.version.encryption, call.headers, SOURCE)
+    pieces = ContentSource(call.store, source.bucket, source.version, start, end, source_data_key)
     return await store_payload(call.store, Payload(pieces, {}, None, algorithm), sealed)
 
 
@@ -126,17 +127,15 @@ async def _authorize_copied_tags(call: S3Request, tags: dict[str, str]) -> None:
 
 async def _perform_copy(call: S3Request, source: CopySource) -> S3Response:
     version = source.version
-    replaces = _is_replace_directive(call, "x-amz-metadata-directive")
+    replaces_metadata = _is_replace_directive(call, "x-amz-metadata-directive")
     copy = await new_version(call)
     headers = copy.headers
-    if not replaces:
-        # `x-amz-` headers other than user metadata come from the request.
-        own = {name: value for name, value in headers.items() if name.startswith("x-amz-") and META not in name}
-        headers = {
-            name: value for name, value in version.headers.items() if name not in (STORAGE_CLASS, BUCKET_KEY)
-        } | own
-    is_itself = (source.bucket, source.key) == (call.bucket, call.key) and "?" not in call.headers["x-amz-copy-source"]
-    if is_itself and not replaces and headers == version.headers and copy.encryption is None:
+    if not replaces_metadata:
+        headers = _copied_headers(version.headers, copy.headers)
+    names_version = "?" in call.headers["x-amz-copy-source"]
+    is_self_copy = (source.bucket, source.key) == (call.bucket, call.key) and not names_version
+    is_unchanged = not replaces_metadata and headers == version.headers and copy.encryption is None
+    if is_self_copy and is_unchanged:
         message = (
             "This copy request is illegal because it is trying to copy an object to itself without changing the"
             " object's metadata, storage class, website redirect location or encryption attributes."
@@ -148,19 +147,27 @@ async def _perform_copy(call: S3Request, source: CopySource) -> S3Response:
     if not algorithm and version.checksum is not None:
         algorithm = version.checksum.algorithm
     tags = copy.tags if _is_replace_directive(call, "x-amz-tagging-directive") else version.tags
-    sealed = await resolve_data_key(call.store, copy.encryption, call.headers)
-    stored = await store_copy(call, source, 0, version.size, algorithm, sealed)
+    data_key = await resolve_data_key(call.store, copy.encryption, call.headers)
+    stored = await store_copy(call, source, 0, version.size, algorithm, data_key)
     await discard_if_bucket_recreated(call, stored)
     copy = replace(copy, modified_ms=call.store.now_ms(), headers=headers, tags=tags, **stored._asdict())
     put = PutObject(bucket=call.bucket, key=call.key, version=copy, condition=write_condition(call.headers))
-    copy = await commit_content(call.store, stored, await with_origin(call, put, "Copy"))
-    kind = [("ChecksumType", checksum_kind(is_composite=False))] if copy.checksum else []
-    response = xml_response(
-        "CopyObjectResult", [*copy_result_elements(copy.modified_ms, copy.etag, copy.checksum), *kind]
-    )
+    command = await with_origin(call, put, "Copy")
+    copy = await commit_content(call.store, stored, command)
+    elements = copy_result_elements(copy.modified_ms, copy.etag, copy.checksum)
+    if copy.checksum:
+        elements.append(("ChecksumType", checksum_kind(is_composite=False)))
+    response = xml_response("CopyObjectResult", elements)
     response.headers |= version_headers(copy) | encryption_headers(copy) | source_version_header(source)
     response.headers |= expiration_header(await call.find_bucket(), call.key, copy)
     return response
+
+
+def _copied_headers(source: dict[str, str], requested: dict[str, str]) -> dict[str, str]:
+    """Returns the stored headers of a copy. `x-amz-` headers other than user metadata come from the request."""
+    inherited = {name: value for name, value in source.items() if name not in (STORAGE_CLASS, BUCKET_KEY)}
+    overrides = {name: value for name, value in requested.items() if name.startswith("x-amz-") and META not in name}
+    return inherited | overrides
 
 
 def _is_replace_directive(call: S3Request, name: str) -> bool:

@@ -61,7 +61,7 @@ class S3FaultSupport(HttpFaultSupport):
 
     def __init__(self) -> None:
         self._delayed_bodies = BodyBudget(DELAYED_BYTES_MAX)
-        levels = [(SPECIFIED_NAMES.get(each.name, each.name), each.level) for each in OPERATIONS]
+        levels = [(SPECIFIED_NAMES.get(route.name, route.name), route.level) for route in OPERATIONS]
         self._object_operations = {name for name, level in levels if level is ResourceLevel.OBJECT}
         self._bucket_operations = {name for name, level in levels if level is ResourceLevel.BUCKET}
         self._bucket_operations -= {"DeleteObjects", "PostObject"}  # Their bodies name keys.
@@ -76,7 +76,8 @@ class S3FaultSupport(HttpFaultSupport):
 
     def resource_error(self, operation: Operation, kind: FaultKind, resource: str) -> str:
         name = operation.name
-        if name in self._object_operations and not any(each in resource for each in "/*?["):
+        has_wildcard = any(character in resource for character in "*?[")
+        if name in self._object_operations and "/" not in resource and not has_wildcard:
             return f"the resource of {name} is BUCKET/KEY; did you mean {resource}/*?"
         if name in self._bucket_operations and "/" in resource and "[" not in resource:
             return f"the resource of {name} is a bucket without a key; did you mean {resource.partition('/')[0]}?"
@@ -100,7 +101,8 @@ class S3FaultSupport(HttpFaultSupport):
         if call.outcome != OK and kind in (DROP_REQUEST, ERROR_AFTER, PARTIAL, DUPLICATE):
             return False  # The request had no effect, and no result to shorten.
         if kind == PARTIAL and call.operation.name == "GetObject":
-            return call.status != 304 and call.authorized_version is not None and call.authorized_version.size > 0
+            version = call.authorized_version
+            return call.status != 304 and version is not None and version.size > 0
         if kind == PARTIAL and call.operation.name in _LISTINGS:
             # S3 returns an empty page only after it has skipped many deleted keys, which is rare in an existence check.
             return call.has_divisible_page and call.query.get("max-keys") != "1"
@@ -126,7 +128,8 @@ class S3FaultSupport(HttpFaultSupport):
 
     async def prepare(self, request: HttpRequest, fault: Fault) -> None:
         if fault.kind == DELAY:
-            if (size := await self._buffer(request.http.stream)) is None:
+            size = await self._buffer(request.http.stream)
+            if size is None:
                 fault.withdraw()
             else:
                 cast("S3Request", request).delayed_body_bytes = size
@@ -169,7 +172,9 @@ class S3FaultSupport(HttpFaultSupport):
 
         response = await super().execute(request, fault, mark_and_execute)
         if call.operation.name == "GetObject":
-            length = len(response.body) if isinstance(response.body, bytes) else response.length or 0
+            length = response.length or 0
+            if isinstance(response.body, bytes):
+                length = len(response.body)
             if response.status in (200, 206) and length:
                 return replace(response, body=_cut(response.body, length // 2), length=length)
             fault.withdraw()
@@ -186,7 +191,8 @@ async def _cut(body: bytes | AsyncIterator[bytes | memoryview], kept_bytes: int)
         else:
             async for chunk in body:
                 yield chunk[:kept_bytes]
-                if (kept_bytes := kept_bytes - len(chunk)) <= 0:
+                kept_bytes -= len(chunk)
+                if kept_bytes <= 0:
                     break
     finally:
         await close_body(body)
@@ -197,14 +203,17 @@ def _has_event(call: S3Request) -> bool:
     """Returns whether a notification rule of the bucket selects an event of a write."""
     bucket = call.known_bucket
     name = call.operation.name
-    if bucket is None or not (rules := decode_rules(bucket.settings.get(SETTING))):
+    if bucket is None:
+        return False
+    rules = decode_rules(bucket.settings.get(SETTING))
+    if not rules:
         return False
     if name not in _DELETIONS:
         return any(rule.matches(_EVENTS[name], call.key) for rule in rules)
     for key, has_version in _deleted_keys(call):
         adds_marker = not has_version and bucket.versioning is not Versioning.NEVER
         if name == "DeleteObject" and not adds_marker and call.authorized_version is None:
-            return False
+            return False  # The object does not exist, so nothing is deleted.
         event = "ObjectRemoved:DeleteMarkerCreated" if adds_marker else "ObjectRemoved:Delete"
         if any(rule.matches(event, key) for rule in rules):
             return True

@@ -25,11 +25,12 @@ class MultipartForm:
         `read(n)` returns 1 to n body bytes, or none at the end. Raises S3Error (MalformedPOSTRequest) if the body is
         not a form.
         """
-        found = _BOUNDARY.match(content_type)
-        if found is None:
+        match = _BOUNDARY.match(content_type)
+        if match is None:
             raise malformed_form_error()
         self._read = read
-        self._delimiter = b"\r\n--" + (found[1] or found[2]).encode("latin-1")
+        quoted, unquoted = match.groups()
+        self._delimiter = b"\r\n--" + (quoted or unquoted).encode("latin-1")
         self._rest = b"\r\n"
         """Unconsumed input. Starts with CRLF because the first delimiter is not preceded by one."""
         self._has_ended = False
@@ -56,28 +57,31 @@ class MultipartForm:
     async def _read_until(self, end: bytes, size_max: int) -> bytes:
         """Returns the bytes before `end`, and consumes `end` as well."""
         while (position := self._rest.find(end)) < 0:
-            more = await self._read(READ_BYTES) if len(self._rest) <= size_max else b""
+            if len(self._rest) > size_max:
+                raise malformed_form_error()
+            more = await self._read(READ_BYTES)
             if not more:
                 raise malformed_form_error()
             self._rest += more
-        found = self._rest[:position]
+        data = self._rest[:position]
         self._rest = self._rest[position + len(end) :]
         if position > size_max:
             raise malformed_form_error()
-        return found
+        return data
 
     async def read_into(self, buffer: memoryview) -> int:
         """Fills the buffer with file data, unless the file ends first. Raises S3Error."""
         filled = 0
         while filled < len(buffer) and not self._has_ended:
             position = self._rest.find(self._delimiter)
-            # The last bytes may be the beginning of a delimiter.
-            certain = position if position >= 0 else max(0, len(self._rest) - len(self._delimiter) + 1)
-            size = min(certain, len(buffer) - filled)
+            # Without a complete delimiter, the last bytes are held back, because they may be the beginning of one.
+            held_back = len(self._delimiter) - 1
+            available = position if position >= 0 else max(0, len(self._rest) - held_back)
+            size = min(available, len(buffer) - filled)
             buffer[filled : filled + size] = self._rest[:size]
             self._rest = self._rest[size:]
             filled += size
-            if size < certain:
+            if size < available:
                 break
             if position >= 0:
                 self._has_ended = True

@@ -87,13 +87,14 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         self._store = store
         self.root_access = store.root_access
         self._router = Router()
-        self.protocol.fault_support = self._faults = S3FaultSupport()
+        self._faults = S3FaultSupport()
+        self.protocol.fault_support = self._faults
         iam = pipeline.protocol("iam", "IAM")
-        self._form_operations = self.sts_operations | {
-            name: iam.operation(name, is_write=not name.startswith(("Get", "List", UNKNOWN)))
-            for name in (*users.ACTIONS, UNKNOWN)
-        }
+        self._form_operations = dict(self.sts_operations)
         """The operations of IAM and STS, by action."""
+        for name in (*users.ACTIONS, UNKNOWN):
+            is_read = name.startswith(("Get", "List", UNKNOWN))
+            self._form_operations[name] = iam.operation(name, is_write=not is_read)
         self.operations[users.MANAGE_USERS.name] = self._form_operations[UNKNOWN]
         for route in OPERATIONS:
             if route is not users.MANAGE_USERS:
@@ -115,7 +116,10 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             response = sandboxed(response)
         self.metrics.received_bytes += call.http.stream.received_bytes
         if call.address is not None and call.method != "HEAD":
-            self.metrics.sent_bytes += len(response.body) if isinstance(response.body, bytes) else response.length or 0
+            if isinstance(response.body, bytes):
+                self.metrics.sent_bytes += len(response.body)
+            else:
+                self.metrics.sent_bytes += response.length or 0
         return with_minio_headers(response) if self._store.follows_minio else response
 
     async def has_bucket(self, http: Request) -> bool:
@@ -130,7 +134,10 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         return True
 
     async def has_operation(self, http: Request) -> bool:
-        """Almost any path is valid in S3, so the bucket must exist, unless the request creates or looks for one."""
+        """Returns whether a request is for S3.
+
+        Almost any path is valid in S3, so the bucket must exist, unless the request creates or looks for one.
+        """
         call = self.begin(http)
         if call.route is users.MANAGE_USERS:
             return find_query_action(http) in self._form_operations and b"Version=" not in http.body
@@ -154,7 +161,9 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
     def _parse(self, call: S3Request) -> None:
         target = call.http.target
         host = call.http.headers.get("host") or ""
-        if "/v2018" in target and is_control_target(target, host) and call.http.headers.get(ACCOUNT_HEADER):
+        # The substring test saves most requests the call of `is_control_target`.
+        is_control_path = "/v2018" in target and is_control_target(target, host)
+        if is_control_path and call.http.headers.get(ACCOUNT_HEADER):
             call.envelope = users.IAM_ENVELOPE  # S3 Control's errors have the format of the Query protocol.
             address = parse_control_target(target, host)
         else:
@@ -195,7 +204,7 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             if request.operation is not self.unknown:
                 request.envelope = users.IAM_ENVELOPE  # Also for a rejected signature.
         address = request.address
-        sent = SignedRequest(
+        signed = SignedRequest(
             request.method,
             address.canonical_path,
             address.resource,
@@ -203,36 +212,38 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             request.headers,
             address.repeated,
             request.path,
-            request.route is not users.MANAGE_USERS,
+            is_s3=request.route is not users.MANAGE_USERS,
         )
         try:
-            sender = await self._verify(sent)
+            sender = await self._verify(signed)
         except S3Error as error:
             if error.code is not ErrorCode.SIGNATURE_DOES_NOT_MATCH or "+" not in request.path:
                 raise
-            sender = await self._authenticate_with_literal_plus(request, sent)
+            sender = await self._authenticate_with_literal_plus(request, signed)
         if sender is not None:
             request.set_requester(sender.user)
             request.signer = sender.signer
             request.key_id = sender.key_id
-            if "authorization" not in request.headers and (in_query := headers_from_presigned_query(request.query)):
-                request.headers = in_query | request.headers
-                if _COPY_SOURCE in in_query:
+            if "authorization" not in request.headers:  # The URL is presigned.
+                query_headers = headers_from_presigned_query(request.query)
+                if query_headers:
+                    request.headers = query_headers | request.headers
+                if _COPY_SOURCE in query_headers:
                     request.route = None  # `decode` routes the request again.
         if self._store.web_guard is not None:
             await check_origin(request, self._store.web_guard)
 
-    async def _authenticate_with_literal_plus(self, call: S3Request, sent: SignedRequest) -> AuthenticatedUser | None:
-        """Verifies a signature of a client of another store, for which `+` in a path is a plus and not a space."""
+    async def _authenticate_with_literal_plus(self, call: S3Request, signed: SignedRequest) -> AuthenticatedUser | None:
+        """Verifies the signature again with `+` in the path read as a plus sign, as clients of other stores sign it."""
         address = parse_target(call.path.replace("+", "%2B"), call.headers.get("host", ""), self._store.domains)
         call.key = address.key
         call.record_keys([call.key])
-        sent = sent._replace(path=address.canonical_path, resource=address.resource)
-        return await self._verify(sent)
+        signed = signed._replace(path=address.canonical_path, resource=address.resource)
+        return await self._verify(signed)
 
-    def _verify(self, sent: SignedRequest) -> Awaitable[AuthenticatedUser | None]:
+    def _verify(self, signed: SignedRequest) -> Awaitable[AuthenticatedUser | None]:
         store = self._store
-        return authenticate(store.metadata, store.clock.wall_s(), sent, store.shared_users, store.root_access)
+        return authenticate(store.metadata, store.clock.wall_s(), signed, store.shared_users, store.root_access)
 
     async def decode(self, request: S3Request) -> S3Operation:
         if (route := request.route) is None:
@@ -240,15 +251,18 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             request.operation = self.operations[route.name]
         if route.has_source and self.protocol.pipeline.is_active:
             with suppress(S3Error):
-                request.add_resource(resource_name(*parse_source(request)[:2]))
+                source_bucket, source_key, _ = parse_source(request)
+                request.add_resource(resource_name(source_bucket, source_key))
         if request.method not in _SAFE_METHODS:
             check_headers(request.headers)
             if self._store.web_guard is not None:
                 await _reject_ambiguous_host(request)
         if route.action:
             await request.authorize(route.action, request.bucket, request.key, request.version_id)
-        if route.name in SPACE_CONSUMING_OPERATIONS and (reason := self._store.disk_full_reason()):
-            raise S3Error(ErrorCode.INSUFFICIENT_STORAGE, reason)
+        if route.name in SPACE_CONSUMING_OPERATIONS:
+            reason = self._store.disk_full_reason()
+            if reason:
+                raise S3Error(ErrorCode.INSUFFICIENT_STORAGE, reason)
         if route.decode is not None:
             request.decoded = await route.decode(request)
             if route is users.MANAGE_USERS:
@@ -258,7 +272,7 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         return route
 
     def _form_operation(self, call: S3Request, action: str) -> Operation:
-        """Returns the operation of a request to `POST /`. That of another AWS API is S3's `unknown`, and not IAM's."""
+        """Returns the operation of a request to `POST /`. A request for another AWS API counts as unknown to S3."""
         if (operation := self._form_operations.get(action)) is not None:
             return operation
         if is_sts_request(call.http):
@@ -277,17 +291,23 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             call.add_resource(form.get("UserName", ""))
 
     async def execute(self, request: S3Request, decoded: S3Operation) -> Response:
-        if request.operation.protocol is self.sts_protocol and (requester := request.requester) is not None:
-            root = self.access.root if self.access is not None and requester.is_root else None
-            principal = requester.principal if isinstance(requester, SharedUser) else root
+        requester = request.requester
+        if request.operation.protocol is self.sts_protocol and requester is not None:
+            principal = None
+            if isinstance(requester, SharedUser):
+                principal = requester.principal
+            elif requester.is_root and self.access is not None:
+                principal = self.access.root
             if principal is not None:
                 request.user = principal.name
             if isinstance(requester, RootSessionUser):
                 request.root_session = requester.session
             user = requester.id if principal is None else principal.name
             return self.execute_sts(request, request.decoded, user, principal)
-        is_late = request.fault is not None and request.fault.kind == DELAY
-        response = await (self._respond_late(request, decoded) if is_late else decoded.respond(request))
+        if request.fault is not None and request.fault.kind == DELAY:
+            response = await self._respond_late(request, decoded)
+        else:
+            response = await decoded.respond(request)
         if request.awaits_events:
             await wait_for_events(request)
         response.headers.update(ENVELOPE.headers(request.request_id))
@@ -308,7 +328,7 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             self._faults.release_body(call)
 
     async def _identify_again(self, call: S3Request) -> None:
-        """Replaces the requester, which has the grants of the request's arrival. Raises S3Error for a revoked key."""
+        """Looks up the requester again, so that its current grants apply. Raises S3Error for a revoked key."""
         store = self._store
         token = call.form_session_token
         if token is None:
@@ -344,7 +364,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         # The message for a failed condition of a POST policy ends with the expected value, which may be a credential.
         before, field, _ = request.message.partition(f'"${SESSION_TOKEN}"')
         request.message = before + field
-        if response is not None and response.status == 403 and request.http.method == "HEAD" and request.bucket:
+        is_head_in_bucket = request.http.method == "HEAD" and bool(request.bucket)
+        if response is not None and response.status == 403 and is_head_in_bucket:
             # SDKs find a bucket's region with an anonymous HeadBucket.
             response = replace(response, headers=(*request.region_headers().items(), *response.headers))
         return response
@@ -375,7 +396,8 @@ async def _with_cors_headers(call: S3Request, response: Response) -> Response:
     except S3Error:
         return response
     *headers, request_id, host_id = response.headers
-    return replace(response, headers=(*(dict(headers) | cors).items(), request_id, host_id))
+    merged = dict(headers) | cors
+    return replace(response, headers=(*merged.items(), request_id, host_id))
 
 
 async def _reject_ambiguous_host(request: S3Request) -> None:
@@ -384,7 +406,10 @@ async def _reject_ambiguous_host(request: S3Request) -> None:
     Only development mode does this. Elsewhere, a user could block `storage.example.com` by creating `storage`.
     """
     address = request.address
-    if address is None or address.is_control or not address.bucket or address.resource != address.canonical_path:
+    if address is None or address.is_control or not address.bucket:
+        return
+    is_virtual_hosted = address.resource != address.canonical_path
+    if is_virtual_hosted:
         return
     for name in possible_buckets(request.headers.get("host", ""), request.store.domains):
         try:

@@ -34,20 +34,22 @@ class ListingRenderer:
         self.encode_key: Callable[[str], str] = _url_encode if encoding else str
         """Encodes a key or prefix according to `encoding-type`."""
         self._key: Callable[[str], str] = _url_encode if encoding else escape_text
+        """Encodes a key or prefix like `encode_key`, and makes it safe in XML."""
 
     def render_entry(self, listed: ListedVersion, owner: str) -> str:
         version = listed.version
         checksum = version.checksum
-        summed = (
-            f"<ChecksumAlgorithm>{checksum.algorithm}</ChecksumAlgorithm>"
-            f"<ChecksumType>{'COMPOSITE' if checksum.is_composite else 'FULL_OBJECT'}</ChecksumType>"
-            if checksum is not None
-            else ""
-        )
+        checksum_xml = ""
+        if checksum is not None:
+            checksum_type = "COMPOSITE" if checksum.is_composite else "FULL_OBJECT"
+            checksum_xml = (
+                f"<ChecksumAlgorithm>{checksum.algorithm}</ChecksumAlgorithm>"
+                f"<ChecksumType>{checksum_type}</ChecksumType>"
+            )
         storage_class = version.headers.get("x-amz-storage-class", "STANDARD")
         return (
             f"<Key>{self._key(listed.key)}</Key><LastModified>{format_iso_time(version.modified_ms)}</LastModified>"
-            f"<ETag>&quot;{version.etag}&quot;</ETag>{summed}<Size>{version.size}</Size>{owner}"
+            f"<ETag>&quot;{version.etag}&quot;</ETag>{checksum_xml}<Size>{version.size}</Size>{owner}"
             f"<StorageClass>{storage_class}</StorageClass>"
         )
 
@@ -56,13 +58,13 @@ class ListingRenderer:
 
     def render_request_parameters(self, call: S3Request, *names: str) -> list[tuple[str, Content]]:
         """Returns the XML elements in `names`, which repeat the request's parameters in the response."""
-        found: list[tuple[str, Content]] = []
+        elements: list[tuple[str, Content]] = []
         for name in names:
             value = call.query.get(_PARAMETERS[name], "")
             # These elements are present even when empty.
             if value or name in ("Prefix", "Marker", "KeyMarker", "UploadIdMarker", "VersionIdMarker"):
-                found.append((name, self.encode_key(value)))
-        return found
+                elements.append((name, self.encode_key(value)))
+        return elements
 
 
 _PARAMETERS = {
@@ -78,33 +80,34 @@ def _url_encode(text: str) -> str:
 
 async def make_owner_renderer(call: S3Request) -> Callable[..., str]:
     """Returns a function that renders an owner ID as an XML element, named `Owner` by default."""
-    names = {user.id: user.name for user in await call.store.metadata.query(ListUsers(), fresh=False)}
+    users = await call.store.metadata.query(ListUsers(), fresh=False)
+    names = {user.id: user.name for user in users}
 
     @cache
-    def write(owner: str, element: str = "Owner") -> str:
-        shown = escape_text(names.get(owner, owner))
-        return f"<{element}><ID>{escape_text(owner)}</ID><DisplayName>{shown}</DisplayName></{element}>"
+    def render_owner(owner: str, element: str = "Owner") -> str:
+        display_name = escape_text(names.get(owner, owner))
+        return f"<{element}><ID>{escape_text(owner)}</ID><DisplayName>{display_name}</DisplayName></{element}>"
 
-    return write
+    return render_owner
 
 
 async def _list_objects(call: S3Request) -> S3Response:
-    text = ListingRenderer(call)
+    renderer = ListingRenderer(call)
     limit = call.int_parameter("max-keys", KEYS_MAX, KEYS_MAX)
     listing = await _fetch_page(call, call.query.get("marker", ""), limit)
     content = [
         ("Name", call.bucket),
-        *text.render_request_parameters(call, "Prefix", "Marker", "Delimiter", "EncodingType"),
+        *renderer.render_request_parameters(call, "Prefix", "Marker", "Delimiter", "EncodingType"),
     ]
     content += [("MaxKeys", limit), ("IsTruncated", bool(listing.next_key))]
     if listing.next_key and "delimiter" in call.query:
-        content.append(("NextMarker", text.encode_key(listing.next_key)))
-    write_owner = await make_owner_renderer(call)
-    return _list_bucket_response(call, text, listing, content, lambda listed: write_owner(listed.version.owner))
+        content.append(("NextMarker", renderer.encode_key(listing.next_key)))
+    render_owner = await make_owner_renderer(call)
+    return _list_bucket_response(call, renderer, listing, content, lambda listed: render_owner(listed.version.owner))
 
 
 async def _list_objects_v2(call: S3Request) -> S3Response:
-    text = ListingRenderer(call)
+    renderer = ListingRenderer(call)
     limit = call.int_parameter("max-keys", KEYS_MAX, KEYS_MAX)
     token = call.query.get("continuation-token")
     if not token:
@@ -120,7 +123,7 @@ async def _list_objects_v2(call: S3Request) -> S3Response:
     listing = await _fetch_page(call, after, limit, may_be_empty=not token)
     content = [
         ("Name", call.bucket),
-        *text.render_request_parameters(call, "Prefix", "StartAfter", "Delimiter", "EncodingType"),
+        *renderer.render_request_parameters(call, "Prefix", "StartAfter", "Delimiter", "EncodingType"),
     ]
     content += [("MaxKeys", limit), ("KeyCount", len(listing.versions) + len(listing.prefixes))]
     content.append(("IsTruncated", bool(listing.next_key)))
@@ -129,58 +132,61 @@ async def _list_objects_v2(call: S3Request) -> S3Response:
     if listing.next_key:
         content.append(("NextContinuationToken", urlsafe_b64encode(listing.next_key.encode()).decode()))
     if call.query.get("fetch-owner") != "true":
-        return _list_bucket_response(call, text, listing, content, lambda _: "")
-    write_owner = await make_owner_renderer(call)
-    return _list_bucket_response(call, text, listing, content, lambda listed: write_owner(listed.version.owner))
+        return _list_bucket_response(call, renderer, listing, content, lambda _: "")
+    render_owner = await make_owner_renderer(call)
+    return _list_bucket_response(call, renderer, listing, content, lambda listed: render_owner(listed.version.owner))
 
 
 async def _fetch_page(call: S3Request, after: str, limit: int, *, may_be_empty: bool = False) -> Listing:
-    wanted = ListObjects(
+    query = ListObjects(
         bucket=call.bucket,
         prefix=call.query.get("prefix", ""),
         delimiter=call.query.get("delimiter", ""),
         after=after,
         limit=max(limit, 1),
     )
-    return await _query_page(call, wanted, limit, may_be_empty=may_be_empty)
+    return await _query_page(call, query, limit, may_be_empty=may_be_empty)
 
 
 async def _query_page(
-    call: S3Request, wanted: ListObjects | ListVersions, limit: int, *, may_be_empty: bool = False
+    call: S3Request, query: ListObjects | ListVersions, limit: int, *, may_be_empty: bool = False
 ) -> Listing:
     """Returns a page of up to `limit` entries. With `may_be_empty`, the fault `partial` may leave no entry in it."""
-    listing = await call.store.metadata.query(wanted)
+    listing = await call.store.metadata.query(query)
     call.reject_if_newer_bucket(listing.bucket)
     if not limit:
         listing = Listing(listing.bucket, [], [])
     if call.operation.pipeline.fault_injector is None and call.fault is None:
         return listing
-    names = [*(each.key for each in listing.versions), *listing.prefixes]
+    names = [*(listed.key for listed in listing.versions), *listing.prefixes]
     may_be_empty = may_be_empty and not any(name.startswith(_BEFORE_FIRST_KEY) for name in names)
-    if (length := shortened_page_length(call, len(names), may_be_empty=may_be_empty)) is None:
+    length = shortened_page_length(call, len(names), may_be_empty=may_be_empty)
+    if length is None:
         return listing
     if not length:
-        return Listing(listing.bucket, [], [], wanted.after or _BEFORE_FIRST_KEY)
-    listing = await call.store.metadata.query(replace(wanted, limit=length))
+        return Listing(listing.bucket, [], [], query.after or _BEFORE_FIRST_KEY)
+    listing = await call.store.metadata.query(replace(query, limit=length))
     call.reject_if_newer_bucket(listing.bucket)
     return listing
 
 
 def _list_bucket_response(
     call: S3Request,
-    text: ListingRenderer,
+    renderer: ListingRenderer,
     listing: Listing,
     content: list[tuple[str, Content]],
     owner: Callable[[ListedVersion], str],
 ) -> S3Response:
-    entries = "".join(f"<Contents>{text.render_entry(each, owner(each))}</Contents>" for each in listing.versions)
-    response = xml_response("ListBucketResult", content, entries + text.render_common_prefixes(listing.prefixes))
+    entries = "".join(
+        f"<Contents>{renderer.render_entry(listed, owner(listed))}</Contents>" for listed in listing.versions
+    )
+    response = xml_response("ListBucketResult", content, entries + renderer.render_common_prefixes(listing.prefixes))
     response.headers |= call.region_headers(listing.bucket)
     return response
 
 
 async def _list_versions(call: S3Request) -> S3Response:
-    text = ListingRenderer(call)
+    renderer = ListingRenderer(call)
     limit = call.int_parameter("max-keys", KEYS_MAX, KEYS_MAX)
     marker = call.query.get("key-marker", "")
     version_marker = call.query.get("version-id-marker", "")
@@ -188,7 +194,7 @@ async def _list_versions(call: S3Request) -> S3Response:
     if version_marker and not marker:
         message = "A version-id marker cannot be specified without a key marker."
         raise S3Error(ErrorCode.INVALID_ARGUMENT, message, ArgumentName="version-id-marker")
-    wanted = ListVersions(
+    query = ListVersions(
         bucket=call.bucket,
         prefix=call.query.get("prefix", ""),
         delimiter=call.query.get("delimiter", ""),
@@ -196,29 +202,35 @@ async def _list_versions(call: S3Request) -> S3Response:
         after_version_id=-1 if after_version is None else after_version,
         limit=max(limit, 1),
     )
-    listing = await _query_page(call, wanted, limit)
+    listing = await _query_page(call, query, limit)
     content = [
         ("Name", call.bucket),
-        *text.render_request_parameters(call, "Prefix", "KeyMarker", "VersionIdMarker", "Delimiter", "EncodingType"),
+        *renderer.render_request_parameters(
+            call, "Prefix", "KeyMarker", "VersionIdMarker", "Delimiter", "EncodingType"
+        ),
         ("MaxKeys", limit),
         ("IsTruncated", bool(listing.next_key)),
     ]
     if listing.next_key:
-        content.append(("NextKeyMarker", text.encode_key(listing.next_key)))
+        content.append(("NextKeyMarker", renderer.encode_key(listing.next_key)))
         if listing.next_version_id >= 0:
             content.append(("NextVersionIdMarker", format_version_id(listing.next_version_id)))
-    write_owner = await make_owner_renderer(call)
-    entries = "".join(_render_version(text, each, write_owner(each.version.owner)) for each in listing.versions)
-    return xml_response("ListVersionsResult", content, entries + text.render_common_prefixes(listing.prefixes))
+    render_owner = await make_owner_renderer(call)
+    entries = "".join(
+        _render_version(renderer, listed, render_owner(listed.version.owner)) for listed in listing.versions
+    )
+    return xml_response("ListVersionsResult", content, entries + renderer.render_common_prefixes(listing.prefixes))
 
 
-def _render_version(text: ListingRenderer, listed: ListedVersion, owner: str) -> str:
+def _render_version(renderer: ListingRenderer, listed: ListedVersion, owner: str) -> str:
     version = listed.version
-    said = f"<VersionId>{format_version_id(version.id)}</VersionId><IsLatest>{str(listed.is_latest).lower()}</IsLatest>"
-    if version.etag:
-        return f"<Version>{text.render_entry(listed, owner)}{said}</Version>"
+    is_latest = "true" if listed.is_latest else "false"
+    version_xml = f"<VersionId>{format_version_id(version.id)}</VersionId><IsLatest>{is_latest}</IsLatest>"
+    if version.etag:  # Only a delete marker has none.
+        return f"<Version>{renderer.render_entry(listed, owner)}{version_xml}</Version>"
     modified = f"<LastModified>{format_iso_time(version.modified_ms)}</LastModified>"
-    return f"<DeleteMarker><Key>{escape_text(text.encode_key(listed.key))}</Key>{said}{modified}{owner}</DeleteMarker>"
+    key = escape_text(renderer.encode_key(listed.key))
+    return f"<DeleteMarker><Key>{key}</Key>{version_xml}{modified}{owner}</DeleteMarker>"
 
 
 OPERATIONS = (

@@ -34,7 +34,8 @@ SNS_SUBJECT = "Amazon S3 Notification"
 
 async def with_origin(call: S3Request, command: Command[ResultT], operation: str = "") -> Command[ResultT]:
     """Returns `command` with the request's details for its event, or unchanged if the bucket has no notifications."""
-    if SETTING not in (await call.find_bucket()).settings:
+    bucket = await call.find_bucket()
+    if SETTING not in bucket.settings:
         return command
     call.awaits_events = call.store.immediate_delivery
     address = call.http.peer.rpartition(":")[0].strip("[]")
@@ -78,11 +79,13 @@ async def _put_configuration(call: S3Request) -> S3Response:
         if isinstance(rule.target, SnsTarget) and rule.target.is_fifo:
             text = "FIFO SNS topics are not supported."
             raise S3Error(ErrorCode.INVALID_ARGUMENT, text, ArgumentName="Topic", ArgumentValue=rule.destination)
-    if any(isinstance(rule.target, SnsTarget) for rule in rules) and not await store.supports(SNS_TARGETS):
+    has_sns_target = any(isinstance(rule.target, SnsTarget) for rule in rules)
+    if has_sns_target and not await store.supports(SNS_TARGETS):
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, "SNS topics are available once all members have been upgraded.")
     if call.headers.get("x-amz-skip-destination-validation", "").lower() != "true":
-        distinct = {rule.target: rule for rule in rules}.values()
-        for error in await asyncio.gather(*(_send_test_event(call, rule) for rule in distinct)):
+        rule_by_target = {rule.target: rule for rule in rules}
+        errors = await asyncio.gather(*(_send_test_event(call, rule) for rule in rule_by_target.values()))
+        for error in errors:
             if error is not None:
                 raise error
         await call.reject_if_bucket_recreated()
@@ -91,19 +94,24 @@ async def _put_configuration(call: S3Request) -> S3Response:
 
 
 async def _resolve_topics(call: S3Request, rules: Sequence[Rule]) -> tuple[Rule, ...]:
-    """Returns `rules` with an SNS target in place of each topic of the broker that is the name of an SNS topic.
+    """Returns `rules`, in which a broker topic is replaced by the SNS topic of the same name if there is one.
 
     A name that the bucket's current configuration uses keeps its meaning. Raises S3Error.
     """
     names = dict.fromkeys(rule.target.name for rule in rules if isinstance(rule.target, TopicTarget))
-    if not names or (sender := call.store.sender) is None:
+    sender = call.store.sender
+    if not names or sender is None:
         return tuple(rules)
     bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
-    current = (rule.target for rule in decode_rules(bucket.settings.get(SETTING)))
-    targets: dict[str, Target] = {each.name: each for each in current if isinstance(each, TopicTarget | SnsTarget)}
-    if new_names := [name for name in names if name not in targets]:
+    targets: dict[str, Target] = {}
+    for current_rule in decode_rules(bucket.settings.get(SETTING)):
+        if isinstance(current_rule.target, TopicTarget | SnsTarget):
+            targets[current_rule.target.name] = current_rule.target
+    new_names = [name for name in names if name not in targets]
+    if new_names:
         lookups = (sender.has_sns_topic(name, VALIDATION_S_MAX) for name in new_names)
-        for name, result in zip(new_names, await asyncio.gather(*lookups, return_exceptions=True), strict=True):
+        results = await asyncio.gather(*lookups, return_exceptions=True)
+        for name, result in zip(new_names, results, strict=True):
             if isinstance(result, DeliveryFailed):
                 text = f"Cannot determine whether {name} is an SNS topic: {result}"
                 raise S3Error(ErrorCode.SERVICE_UNAVAILABLE, text) from result

@@ -28,28 +28,29 @@ DEFAULT_TYPE = "binary/octet-stream"
 
 def stored_headers(headers: Mapping[str, str]) -> dict[str, str]:
     """Returns the request headers to store. Raises S3Error (MetadataTooLarge, InvalidRequest, InvalidArgument)."""
-    kept = {name: headers[name] for name in _STORED if name in headers}
-    if kept.get("content-type") == "":
-        kept["content-type"] = "application/octet-stream"
-    if headers.get("x-amz-content-sha256", "").startswith("STREAMING-") and "content-encoding" in kept:
-        encodings = kept.pop("content-encoding")
+    stored = {name: headers[name] for name in _STORED if name in headers}
+    if stored.get("content-type") == "":
+        stored["content-type"] = "application/octet-stream"
+    if headers.get("x-amz-content-sha256", "").startswith("STREAMING-") and "content-encoding" in stored:
         # `aws-chunked` describes only the transfer.
-        encodings = ",".join(part for part in encodings.split(",") if part.strip().lower() != "aws-chunked").strip()
+        all_encodings = stored.pop("content-encoding").split(",")
+        content_encodings = (part for part in all_encodings if part.strip().lower() != "aws-chunked")
+        encodings = ",".join(content_encodings).strip()
         if encodings:
-            kept["content-encoding"] = encodings
-    storage_class = kept.get(STORAGE_CLASS, "STANDARD")
+            stored["content-encoding"] = encodings
+    storage_class = stored.get(STORAGE_CLASS, "STANDARD")
     if storage_class not in _STORAGE_CLASSES:
         raise S3Error(ErrorCode.INVALID_STORAGE_CLASS)
     if storage_class == "STANDARD":
-        kept.pop(STORAGE_CLASS, None)
+        stored.pop(STORAGE_CLASS, None)
     meta = {name: value for name, value in headers.items() if name.startswith(META)}
     size = sum(len(name) - len(META) + len(value) for name, value in meta.items())
     if size > META_BYTES_MAX:
         raise S3Error(ErrorCode.METADATA_TOO_LARGE, Size=str(size), MaxSizeAllowed=str(META_BYTES_MAX))
-    for name, value in (kept | meta).items():
+    for name, value in (stored | meta).items():
         if not VALID_HEADER_VALUE.fullmatch(value):  # Possible for values from a URL or a form.
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "The value is not valid in an HTTP header.", ArgumentName=name)
-    return kept | {name: _encode_rfc2047(value) for name, value in meta.items()}
+    return stored | {name: _encode_rfc2047(value) for name, value in meta.items()}
 
 
 def _encode_rfc2047(value: str) -> str:
@@ -106,7 +107,7 @@ def checksum_kind(*, is_composite: bool) -> str:
     return "COMPOSITE" if is_composite else "FULL_OBJECT"
 
 
-_FORM = re.compile(r"[0-9a-f]{16}")
+_VERSION_ID = re.compile(r"[0-9a-f]{16}")
 
 
 def format_version_id(version_id: int) -> str:
@@ -120,7 +121,7 @@ def parse_version_id(text: str | None) -> int | None:
         return None
     if text == "null":
         return NULL_VERSION
-    if not _FORM.fullmatch(text):
+    if not _VERSION_ID.fullmatch(text):
         message = "Invalid version id specified" if text else "Version id cannot be the empty string"
         raise S3Error(ErrorCode.INVALID_ARGUMENT, message, ArgumentName="versionId", ArgumentValue=text)
     return int(text, 16)

@@ -32,7 +32,7 @@ from services.objects.xml_schemas import check_document
 _T = TypeVar("_T")
 
 PARTS_MAX = 1000
-_NAMES = frozenset({"ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"})
+_ATTRIBUTE_NAMES = frozenset({"ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"})
 
 
 async def _get_tags(call: S3Request) -> S3Response:
@@ -41,7 +41,8 @@ async def _get_tags(call: S3Request) -> S3Response:
 
 
 async def _decode_tags(call: S3Request) -> dict[str, str]:
-    tags = parse_tagging(check_document(await call.read_document(), "Tagging"))
+    document = check_document(await call.read_document(), "Tagging")
+    tags = parse_tagging(document)
     call.headers["x-amz-tagging"] = urlencode(tags)  # Policy conditions read the request's tags from this header.
     return tags
 
@@ -62,7 +63,8 @@ async def _set_tags(call: S3Request, tags: dict[str, str]) -> Version:
     set_tags = SetObjectTags(
         bucket=call.bucket, key=call.key, version_id=call.version_id, judged=call.authorized_version_sequence, tags=tags
     )
-    return await call.store.metadata.propose(await with_origin(call, set_tags, call.method.capitalize()))
+    command = await with_origin(call, set_tags, call.method.capitalize())
+    return await call.store.metadata.propose(command)
 
 
 async def _get_retention(call: S3Request) -> S3Response:
@@ -86,7 +88,8 @@ async def _put_retention(call: S3Request) -> S3Response:
         now_ms=call.store.retention_now_ms(),
         bypasses_governance=await call.bypasses_governance(call.key, call.version_id),
     )
-    return S3Response(200, version_headers(await call.store.metadata.propose(set_retention)))
+    version = await call.store.metadata.propose(set_retention)
+    return S3Response(200, version_headers(version))
 
 
 async def _get_legal_hold(call: S3Request) -> S3Response:
@@ -95,19 +98,23 @@ async def _get_legal_hold(call: S3Request) -> S3Response:
     return S3Response(200, {"content-type": XML}, render_legal_hold(held=version.legal_hold))
 
 
+def _legal_hold_headers(held: bool) -> dict[str, str]:
+    return {f"{LOCK_PREFIX}legal-hold": "ON" if held else "OFF"}
+
+
 async def _put_legal_hold(call: S3Request) -> S3Response:
-    held = await _read_lock_change(
-        call, "s3:PutObjectLegalHold", parse_legal_hold, lambda on: {f"{LOCK_PREFIX}legal-hold": "ON" if on else "OFF"}
-    )
+    held = await _read_lock_change(call, "s3:PutObjectLegalHold", parse_legal_hold, _legal_hold_headers)
     set_hold = SetLegalHold(bucket=call.bucket, key=call.key, version_id=call.version_id, held=held)
-    return S3Response(200, version_headers(await call.store.metadata.propose(set_hold)))
+    version = await call.store.metadata.propose(set_hold)
+    return S3Response(200, version_headers(version))
 
 
 async def _read_lock_change(
     call: S3Request, action: str, parse: Callable[[bytes], _T], to_headers: Callable[[_T], dict[str, str]]
 ) -> _T:
     """Parses and authorizes a change to a version's lock. Policy conditions read it in the form of upload headers."""
-    for name in [name for name in call.headers if name.startswith(LOCK_PREFIX)]:
+    lock_header_names = [name for name in call.headers if name.startswith(LOCK_PREFIX)]
+    for name in lock_header_names:
         del call.headers[name]
     document = await call.read_document()
     try:
@@ -121,7 +128,7 @@ async def _read_lock_change(
 
 async def _get_attributes(call: S3Request) -> S3Response:
     names = {name.strip() for name in call.headers.get("x-amz-object-attributes", "").split(",")}
-    if not names <= _NAMES:
+    if not names <= _ATTRIBUTE_NAMES:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "Invalid attribute name specified.")
     bucket, version = await call.find_live_version()
     if call.is_read_denied("s3:GetObject", bucket, version):

@@ -45,11 +45,13 @@ XML = "application/xml"
 DOCUMENT_BYTES_MAX = 1 << 20
 LIST_BYTES_MAX = 8 << 20
 """The maximum size of a request body that lists parts or keys. The longest valid lists are about 2 MB."""
+_INT32_MAX = 2**31 - 1
+_INT32_DIGITS_MAX = 10
 
 
 _VERSION_ACTIONS = {
-    f"s3:{does}Object{what}": f"s3:{does}ObjectVersion{what}"
-    for does, what in (
+    f"s3:{verb}Object{suffix}": f"s3:{verb}ObjectVersion{suffix}"
+    for verb, suffix in (
         ("Get", ""), ("Get", "Acl"), ("Get", "Attributes"), ("Get", "Tagging"), ("Put", "Acl"), ("Put", "Tagging"),
         ("Delete", ""), ("Delete", "Tagging"),
     )
@@ -132,8 +134,11 @@ class S3Request(AwsRequest):
     awaits_events = False
     """Whether the response waits for the delivery of the bucket's events."""
     _cached_bucket: Bucket | None = None
-    _cached_lookup: tuple[tuple[str, str, int | None], VersionLookup] | None = None
+    """The request's bucket, once `find_bucket` has read it."""
+    _cached_lookup: VersionLookup | None = None
     """The result of the object lookup that was made during authorization."""
+    _cached_lookup_key: tuple[str, str, int | None] | None = None
+    """The bucket, key and version ID of `_cached_lookup`."""
 
     def parse(self, address: S3Address) -> None:
         """Reads the request's target and headers. Raises S3Error (InvalidArgument) for an invalid version ID."""
@@ -184,7 +189,8 @@ class S3Request(AwsRequest):
         text = self.query.get(name)
         if not text:
             return default
-        if not (text.isascii() and text.isdigit() and len(text) <= 10 and int(text) < 1 << 31):
+        is_integer = text.isascii() and text.isdigit() and len(text) <= _INT32_DIGITS_MAX
+        if not is_integer or int(text) > _INT32_MAX:
             message = f"Provided {name} not an integer or within integer range"
             raise S3Error(ErrorCode.INVALID_ARGUMENT, message, ArgumentName=name, ArgumentValue=text)
         return min(int(text), largest)
@@ -199,7 +205,8 @@ class S3Request(AwsRequest):
         if not has_checksum:
             headers = {name: value for name, value in headers.items() if "-checksum-" not in name}
         stream = self.http.stream
-        if self.key and self.method == "PUT" and stream.length == 0 and "content-length" not in headers:
+        is_object_put = self.key != "" and self.method == "PUT"
+        if is_object_put and stream.length == 0 and "content-length" not in headers:
             raise S3Error(ErrorCode.MISSING_CONTENT_LENGTH)
         may_stream = self.signer is not None or self.requester is None
         return Payload(stream, headers, self.signer, algorithm, may_stream=may_stream)
@@ -224,7 +231,8 @@ class S3Request(AwsRequest):
         and the retry is authorized for the new bucket.
         """
         if self.authorized_bucket is not None:
-            self.reject_if_newer_bucket(await query_local_first(self.store.metadata, GetBucket(bucket=self.bucket)))
+            current = await query_local_first(self.store.metadata, GetBucket(bucket=self.bucket))
+            self.reject_if_newer_bucket(current)
 
     def reject_if_newer_bucket(self, bucket: Bucket) -> None:
         """Raises S3Error (ServiceUnavailable) if the request was authorized for an earlier bucket of the same name."""
@@ -251,10 +259,11 @@ class S3Request(AwsRequest):
             return
         version = None
         if key and action not in BUCKET_ACL_ACTIONS:
-            found = await self.store.metadata.query(GetObject(bucket=bucket, key=key, version_id=version_id))
-            self._cached_lookup = ((bucket, key, version_id), found)
-            record = found.bucket
-            version = found.version
+            lookup = await self.store.metadata.query(GetObject(bucket=bucket, key=key, version_id=version_id))
+            self._cached_lookup = lookup
+            self._cached_lookup_key = (bucket, key, version_id)
+            record = lookup.bucket
+            version = lookup.version
         else:
             record = await self.find_bucket()
         if bucket == self.bucket:
@@ -282,7 +291,8 @@ class S3Request(AwsRequest):
         bucket = await self.find_bucket()
         version = None
         if applicable_policies(self.requester, bucket):  # A policy can depend on the object's tags.
-            version = (await self.store.metadata.query(GetObject(bucket=self.bucket, key=key))).version
+            lookup = await self.store.metadata.query(GetObject(bucket=self.bucket, key=key))
+            version = lookup.version
         if is_explicitly_denied(self.access_request("s3:GetObject", bucket, key, version)):
             raise S3Error.access_denied("s3:GetObject", self.bucket, key)
 
@@ -338,7 +348,7 @@ class S3Request(AwsRequest):
     @property
     def authorized_version(self) -> Version | None:
         """The object version that the latest authorization has read, if it exists."""
-        return None if self._cached_lookup is None else self._cached_lookup[1].version
+        return None if self._cached_lookup is None else self._cached_lookup.version
 
     @property
     def known_bucket(self) -> Bucket | None:
@@ -347,13 +357,16 @@ class S3Request(AwsRequest):
 
     def forget_lookups(self) -> None:
         """Discards the metadata that authorization has read, so that a delayed request sees the current state."""
-        self.authorized_bucket = self._cached_bucket = self._cached_lookup = None
+        self.authorized_bucket = None
+        self._cached_bucket = None
+        self._cached_lookup = None
+        self._cached_lookup_key = None
 
     @property
     def authorized_version_sequence(self) -> int:
         """The sequence number of the object version that the request was authorized for, or 0 for any."""
-        found = self.authorized_version
-        return 0 if found is None else found.sequence
+        version = self.authorized_version
+        return 0 if version is None else version.sequence
 
     async def bypasses_governance(self, key: str, version_id: int | None) -> bool:
         """Returns whether the request bypasses governance retention. Raises S3Error (AccessDenied) if it may not."""
@@ -379,12 +392,12 @@ class S3Request(AwsRequest):
         """Returns the bucket and the version, which may be a delete marker. Raises S3Error (NoSuchKey,
         NoSuchVersion).
         """
-        if self._cached_lookup is not None and self._cached_lookup[0] == (bucket, key, version_id):
-            found = self._cached_lookup[1]
+        if self._cached_lookup is not None and self._cached_lookup_key == (bucket, key, version_id):
+            lookup = self._cached_lookup
         else:
-            found = await self.store.metadata.query(GetObject(bucket=bucket, key=key, version_id=version_id))
-        if found.version is not None:
-            return found.bucket, found.version
+            lookup = await self.store.metadata.query(GetObject(bucket=bucket, key=key, version_id=version_id))
+        if lookup.version is not None:
+            return lookup.bucket, lookup.version
         if version_id is None:
             raise S3Error(ErrorCode.NO_SUCH_KEY, Key=key)
         raise S3Error(ErrorCode.NO_SUCH_VERSION, Key=key, VersionId=format_version_id(version_id))
@@ -393,8 +406,8 @@ class S3Request(AwsRequest):
         """Returns the request's bucket and version. Raises S3Error if it is missing or a delete marker."""
         bucket, version = await self.find_version(self.bucket, self.key, self.version_id)
         if version.is_delete_marker:
-            hidden = self.version_id is None
-            raise S3Error(ErrorCode.NO_SUCH_KEY if hidden else ErrorCode.METHOD_NOT_ALLOWED, Key=self.key)
+            code = ErrorCode.NO_SUCH_KEY if self.version_id is None else ErrorCode.METHOD_NOT_ALLOWED
+            raise S3Error(code, Key=self.key)
         return bucket, version
 
 

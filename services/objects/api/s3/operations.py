@@ -27,11 +27,11 @@ from services.objects.errors import ErrorCode, S3Error
 
 OPERATIONS: tuple[S3Operation, ...] = tuple(
     operation
-    for topic in (
+    for module in (
         buckets, listing, reading, writing, copying, uploads, object_settings, post_object, settings, acls, users,
         notifications, control, stored_only,
     )
-    for operation in topic.OPERATIONS
+    for operation in module.OPERATIONS
 )  # fmt: skip
 
 _UNSUPPORTED_SUBRESOURCES = frozenset(
@@ -48,6 +48,7 @@ _SIGNATURE_PARAMETERS = frozenset(
 """Parameters of presigned URLs. Others begin with `x-amz-`."""
 
 _Key = tuple[str, ResourceLevel, str, bool]
+"""The method, the level, the subresource, and whether the request has a copy source."""
 
 
 class Router:
@@ -63,7 +64,7 @@ class Router:
                 raise ValueError(f"{operation.name} and {self._operations[key].name} look the same")
             self._operations[key] = operation
             self._subresources.add(operation.subresource)
-        names = {each.partition("=")[0] for each in self._subresources}
+        names = {subresource.partition("=")[0] for subresource in self._subresources}
         self._routing_parameters = names | self._subresources | _UNSUPPORTED_SUBRESOURCES
         """The query parameters that can select an operation."""
 
@@ -77,8 +78,8 @@ class Router:
         """
         if method == "OPTIONS":  # A CORS preflight carries the query of a request with another method.
             query = {}
-        found = None
-        refused = ""
+        selected = None
+        wrong_method_subresource = ""
         for name, value in query.items():
             if name not in self._routing_parameters:
                 continue
@@ -87,23 +88,26 @@ class Router:
             if operation is not None:
                 if "id" in query:  # Selects one of the configurations that the subresource lists.
                     operation = self._operations.get((method, level, f"{subresource}&id", False), operation)
-                found = found or operation
+                selected = selected or operation
             elif name in _UNSUPPORTED_SUBRESOURCES and not value:
                 raise S3Error(ErrorCode.NOT_IMPLEMENTED, Parameter=name)
             elif subresource in self._subresources:
-                refused = subresource
-        if found is None and refused:
-            raise S3Error(ErrorCode.METHOD_NOT_ALLOWED, Method=method, ResourceType=refused.upper())
-        found = found or self._lookup(method, level, "", has_source=has_source)
-        if found is None:
+                wrong_method_subresource = subresource
+        if selected is None and wrong_method_subresource:
+            raise S3Error(ErrorCode.METHOD_NOT_ALLOWED, Method=method, ResourceType=wrong_method_subresource.upper())
+        selected = selected or self._lookup(method, level, "", has_source=has_source)
+        if selected is None:
             raise S3Error(ErrorCode.METHOD_NOT_ALLOWED, Method=method, ResourceType=level.name)
         if method not in ("GET", "HEAD"):
-            known = {found.subresource, *found.parameters}
+            known = {selected.subresource, *selected.parameters}
             for name in query.keys() - known - _SIGNATURE_PARAMETERS:
                 if not name.lower().startswith("x-"):
                     raise S3Error(ErrorCode.NOT_IMPLEMENTED, Parameter=name)
-        return found
+        return selected
 
     def _lookup(self, method: str, level: ResourceLevel, subresource: str, *, has_source: bool) -> S3Operation | None:
-        found = self._operations.get((method, level, subresource, has_source))
-        return found or (self._operations.get((method, level, subresource, False)) if has_source else None)
+        """Returns the operation, or None. A copy source is ignored if no operation uses it."""
+        operation = self._operations.get((method, level, subresource, has_source))
+        if operation is None and has_source:
+            return self._operations.get((method, level, subresource, False))
+        return operation

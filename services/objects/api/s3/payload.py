@@ -24,9 +24,11 @@ _STREAMING = {
 }
 """Maps each streaming payload type to whether its chunks are signed and whether a trailer follows."""
 _PREFIX = "x-amz-checksum-"
-_SEVERAL = f"Expecting a single {_PREFIX} header. Multiple checksum Types are not allowed."
+_MULTIPLE_CHECKSUMS_MESSAGE = f"Expecting a single {_PREFIX} header. Multiple checksum Types are not allowed."
 DECLARED_CHECKSUM = "x-amz-sdk-checksum-algorithm"
-_NOT_VALUES = frozenset({"x-amz-checksum-algorithm", "x-amz-checksum-mode", "x-amz-checksum-type"})
+_CHECKSUM_OPTION_HEADERS = frozenset({"x-amz-checksum-algorithm", "x-amz-checksum-mode", "x-amz-checksum-type"})
+_MD5_BYTES = 16
+_LENGTH_DIGITS_MAX = 18
 
 
 class Payload:
@@ -46,9 +48,11 @@ class Payload:
         headers.
         """
         self._sha256 = headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD)
+        """The digest that the client declares, or the marker of an unsigned or streaming payload."""
         self._stream = stream
         self._read_into = stream.read_into
         self._chunked: ChunkedBody | None = None
+        """The decoder of an `aws-chunked` body, or None for a plain body."""
         self.length = stream.length
         """The size of the request body in bytes, or None if it is not known in advance."""
         has_trailer = False
@@ -65,14 +69,19 @@ class Payload:
         self._md5_expected = _decoded_md5(headers.get("content-md5"))
         self._expected = _declared_checksum(headers, has_trailer=has_trailer)
         """The algorithm of the client's checksum, and its value unless that is in the trailer."""
-        self.algorithm = algorithm or (self._expected[0] if self._expected else DEFAULT_CHECKSUM)
+        client_algorithm = ""
+        if self._expected is not None:
+            client_algorithm, _ = self._expected
+        self.algorithm = algorithm or client_algorithm or DEFAULT_CHECKSUM
         self._md5 = md5(usedforsecurity=False)
         self._digests: dict[str, Digest] = {self.algorithm: DIGESTS[self.algorithm]()}
-        if self._expected and self._expected[0] not in self._digests:
-            self._digests[self._expected[0]] = DIGESTS[self._expected[0]]()
-        if self._chunked is None and self._sha256 != UNSIGNED_PAYLOAD:
+        if client_algorithm and client_algorithm not in self._digests:
+            self._digests[client_algorithm] = DIGESTS[client_algorithm]()
+        self._verifies_sha256 = self._chunked is None and self._sha256 != UNSIGNED_PAYLOAD
+        if self._verifies_sha256:
             self._digests.setdefault("SHA256", sha256())
         self._hashing: asyncio.Future[None] | None = None
+        """The hashing of the latest large buffer in a worker thread."""
         self.size = 0
         """The number of request body bytes read so far."""
 
@@ -133,21 +142,21 @@ class Payload:
         if self._hashing is not None:
             await self._hashing
             self._hashing = None
-        # Reads the final chunk and the trailer, or detects excess data.
-        if self._chunked is not None and await self._chunked.read_into(memoryview(bytearray(1))):
-            self.size += 1 + self._chunked.left
+        if self._chunked is not None:
+            # Reading one more byte consumes the final chunk and the trailer, or detects excess data.
+            excess_bytes = await self._chunked.read_into(memoryview(bytearray(1)))
+            if excess_bytes:
+                self.size += excess_bytes + self._chunked.left
         if self.length is not None and self.size != self.length:
             raise _incomplete_body_error(self.length, self.size)
-        if (
-            self._chunked is None
-            and self._sha256 != UNSIGNED_PAYLOAD
-            and self._digests["SHA256"].digest().hex() != self._sha256.lower()
-        ):
-            raise S3Error(
-                ErrorCode.X_AMZ_CONTENT_SHA256_MISMATCH,
-                ClientComputedContentSHA256=self._sha256,
-                S3ComputedContentSHA256=self._digests["SHA256"].digest().hex(),
-            )
+        if self._verifies_sha256:
+            computed = self._digests["SHA256"].digest().hex()
+            if computed != self._sha256.lower():
+                raise S3Error(
+                    ErrorCode.X_AMZ_CONTENT_SHA256_MISMATCH,
+                    ClientComputedContentSHA256=self._sha256,
+                    S3ComputedContentSHA256=computed,
+                )
         if self._md5_expected is not None and self._md5_expected != self._md5.digest():
             raise S3Error(
                 ErrorCode.BAD_DIGEST, ExpectedDigest=self._md5_expected.hex(), CalculatedDigest=self._md5.hexdigest()
@@ -168,7 +177,7 @@ class Payload:
 
 def is_checksum_header(name: str) -> bool:
     """Returns whether an HTTP header is one of those that carry a checksum of the body."""
-    return name.startswith(_PREFIX) and name not in _NOT_VALUES
+    return name.startswith(_PREFIX) and name not in _CHECKSUM_OPTION_HEADERS
 
 
 def checksum_from_headers(headers: Mapping[str, str]) -> tuple[str, str] | None:
@@ -177,7 +186,7 @@ def checksum_from_headers(headers: Mapping[str, str]) -> tuple[str, str] | None:
     if not names:
         return None
     if len(names) > 1:
-        raise S3Error(ErrorCode.INVALID_REQUEST, _SEVERAL)
+        raise S3Error(ErrorCode.INVALID_REQUEST, _MULTIPLE_CHECKSUMS_MESSAGE)
     algorithm = names[0].removeprefix(_PREFIX).upper()
     if algorithm not in DIGESTS:
         message = f"The algorithm type you specified in {_PREFIX} header is invalid."
@@ -210,25 +219,28 @@ def check_content_sha256(value: str) -> None:
 
 def _declared_checksum(headers: Mapping[str, str], *, has_trailer: bool) -> tuple[str, str] | None:
     """Returns the client's checksum algorithm and value. The value is empty if it comes in the trailer."""
-    found = checksum_from_headers(headers)
+    checksum = checksum_from_headers(headers)
     trailers = _declared_trailers(headers.get("x-amz-trailer"))
     if len(trailers) > 1:
-        raise S3Error(ErrorCode.INVALID_REQUEST, _SEVERAL)
-    if found is not None and trailers:
+        raise S3Error(ErrorCode.INVALID_REQUEST, _MULTIPLE_CHECKSUMS_MESSAGE)
+    if checksum is not None and trailers:
         raise S3Error(ErrorCode.INVALID_REQUEST, f"Expecting a single {_PREFIX} header")
     if trailers and not has_trailer:
         raise S3Error(ErrorCode.MALFORMED_TRAILER_ERROR)
-    if found is not None:
-        check_checksum_format(*found)
+    if checksum is not None:
+        check_checksum_format(*checksum)
     elif trailers:
-        found = trailers[0], ""
+        checksum = trailers[0], ""
     declared = headers.get(DECLARED_CHECKSUM)
-    if declared is not None and found is None:
+    if declared is None:
+        return checksum
+    if checksum is None:
         message = f"{DECLARED_CHECKSUM} specified, but no corresponding {_PREFIX}* or x-amz-trailer headers were found."
         raise S3Error(ErrorCode.INVALID_REQUEST, message)
-    if declared is not None and found is not None and found[0] != declared.upper():
+    algorithm, _ = checksum
+    if algorithm != declared.upper():
         raise S3Error(ErrorCode.INVALID_REQUEST, f"Value for {DECLARED_CHECKSUM} header is invalid.")
-    return found
+    return checksum
 
 
 def _declared_trailers(value: str | None) -> list[str]:
@@ -251,7 +263,7 @@ def _decoded_md5(value: str | None) -> bytes | None:
         digest = b64decode(value, validate=True)
     except (Base64Error, ValueError) as error:
         raise S3Error(ErrorCode.INVALID_DIGEST) from error
-    if len(digest) != 16:
+    if len(digest) != _MD5_BYTES:
         raise S3Error(ErrorCode.INVALID_DIGEST)
     return digest
 
@@ -261,6 +273,6 @@ def _incomplete_body_error(expected: int, provided: int) -> S3Error:
 
 
 def _parse_content_length(text: str | None) -> int:
-    if text is None or not (text.isascii() and text.isdigit() and len(text) <= 18):
+    if text is None or not (text.isascii() and text.isdigit() and len(text) <= _LENGTH_DIGITS_MAX):
         raise S3Error(ErrorCode.MISSING_CONTENT_LENGTH)
     return int(text)

@@ -25,7 +25,7 @@ from services.objects.xml_documents import escape_text
 
 _URL_SAFE_CHARACTERS = ":/?#[]@!$&'()*+,;=%~"
 _STORED_FIELDS = frozenset({"cache-control", "content-disposition", "content-encoding", "content-type", "expires"})
-_KEPT_HEADERS = ("authorization", "host", "origin", "referer", "user-agent", *PROXY_HEADERS)
+_CLIENT_HEADERS = ("authorization", "host", "origin", "referer", "user-agent", *PROXY_HEADERS)
 """The HTTP headers that describe the client. The form's fields replace all others."""
 
 
@@ -42,9 +42,10 @@ class _FormFile(BodySource):
     async def read_into(self, buffer: memoryview) -> int:
         size = await self._form.read_into(buffer)
         self._size += size
-        # At the end, or as soon as it is too large.
-        if self._policy is not None and (size < len(buffer) or self._size > self._policy.size_max):
-            self._policy.check_size(self._size)
+        if self._policy is not None:
+            has_ended = size < len(buffer)
+            if has_ended or self._size > self._policy.size_max:
+                self._policy.check_size(self._size)
         return size
 
 
@@ -55,10 +56,12 @@ async def _decode_form(call: S3Request) -> tuple[dict[str, str], _FormFile]:
     if not fields.get("key"):
         message = "Bucket POST must contain a field named 'key', before the file."
         raise S3Error(ErrorCode.INVALID_ARGUMENT, message, ArgumentName="key", ArgumentValue="")
-    key_bytes = len(fields["key"].encode())
-    key_bytes += fields["key"].count("${filename}") * (len(form.file_name.encode()) - len("${filename}"))
-    check_key_size(key_bytes)
-    fields["key"] = call.key = fields["key"].replace("${filename}", form.file_name)
+    # The size is checked before the substitution, which could create a very large key.
+    template = fields["key"]
+    growth_per_placeholder = len(form.file_name.encode()) - len("${filename}")
+    check_key_size(len(template.encode()) + template.count("${filename}") * growth_per_placeholder)
+    call.key = template.replace("${filename}", form.file_name)
+    fields["key"] = call.key
     call.record_keys([call.key])
     policy = None
     if "policy" in fields:
@@ -66,8 +69,8 @@ async def _decode_form(call: S3Request) -> tuple[dict[str, str], _FormFile]:
         call.context = form_signature_context(fields, call.store.now_ms())
         policy = PostPolicy(fields["policy"])
         policy.check(fields, call.bucket, call.store.now_ms())
-    kept = {name: call.headers[name] for name in _KEPT_HEADERS if name in call.headers}
-    call.headers = {"host": ""} | _headers_from_fields(fields) | kept
+    client_headers = {name: call.headers[name] for name in _CLIENT_HEADERS if name in call.headers}
+    call.headers = {"host": ""} | _headers_from_fields(fields) | client_headers
     return fields, _FormFile(form, policy)
 
 
@@ -85,15 +88,17 @@ async def _authenticate_form(call: S3Request, fields: dict[str, str]) -> User:
     """Verifies the policy's signature (Version 4 or Version 2) and returns the signer. Raises S3Error."""
     store = call.store
     root = call.store.root_access
-    if root is not None and root.accepts_any_credentials and ("x-amz-signature" in fields or "signature" in fields):
+    is_signed = "x-amz-signature" in fields or "signature" in fields
+    if root is not None and root.accepts_any_credentials and is_signed:
         return ROOT
     find_key = partial(find_access_key, store.metadata, store.shared_users, fields.get(SESSION_TOKEN, ""), root=root)
     if "x-amz-signature" in fields:
-        found = parse_credential(fields.get("x-amz-credential", ""))
-        if found is None or fields.get("x-amz-algorithm") != ALGORITHM:
+        credential = parse_credential(fields.get("x-amz-credential", ""))
+        if credential is None or fields.get("x-amz-algorithm") != ALGORITHM:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "The form's signature is missing its credential or algorithm.")
-        access_key, user = await find_key(found[0])
-        expected = sign(signing_key(access_key.secret, found[1]), fields["policy"])
+        key_id, scope = credential
+        access_key, user = await find_key(key_id)
+        expected = sign(signing_key(access_key.secret, scope), fields["policy"])
         given = fields["x-amz-signature"]
     else:
         if "signature" not in fields or "awsaccesskeyid" not in fields:
@@ -128,11 +133,10 @@ def _post_response(call: S3Request, fields: dict[str, str], written: dict[str, s
     location = f"{call.store.scheme}://{call.headers['host']}{call.path.rstrip('/')}/{quote(call.key)}"
     redirect = fields.get("success_action_redirect") or fields.get("redirect", "")
     if redirect.startswith(("http://", "https://")):
-        joint = "&" if "?" in redirect else "?"
+        separator = "&" if "?" in redirect else "?"
         parameters = urlencode({"bucket": call.bucket, "key": call.key, "etag": etag}, quote_via=quote)
-        return S3Response(
-            303, {"location": f"{quote(redirect, safe=_URL_SAFE_CHARACTERS)}{joint}{parameters}", "etag": etag}
-        )
+        redirect_url = quote(redirect, safe=_URL_SAFE_CHARACTERS) + separator + parameters
+        return S3Response(303, {"location": redirect_url, "etag": etag})
     headers = {"location": location, **written}
     status = fields.get("success_action_status")
     if status == "201":

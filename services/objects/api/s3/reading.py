@@ -58,35 +58,39 @@ async def _get_object(call: S3Request) -> S3Response:
         return S3Response(304, headers)
     _apply_header_overrides(call, headers)
     requested = _requested_range(call, version, headers)
-    sealed = await resolve_data_key(call.store, version.encryption, call.headers)
+    data_key = await resolve_data_key(call.store, version.encryption, call.headers)
     start, end = requested or (0, version.size)
     status = 200
     if requested is not None:
         status = 206
         headers["content-range"] = requested.content_range(version.size)
     if call.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
-        headers |= await _range_checksum_headers(call, version, is_part_of=requested is not None)
+        headers |= await _range_checksum_headers(call, version, is_partial=requested is not None)
     if call.method == "HEAD":
         return S3Response(status, headers, length=end - start)
-    if isinstance(version.content, InlineData) and sealed is None:
+    if isinstance(version.content, InlineData) and data_key is None:
         data = version.content.data
         return S3Response(status, headers, data if requested is None else data[start:end])
-    pieces = await prefetch_first_chunk(read_content(call.store, call.bucket, version.content, start, end, sealed))
-    return S3Response(status, headers, pieces, end - start)
+    chunks = read_content(call.store, call.bucket, version.content, start, end, data_key)
+    body = await prefetch_first_chunk(chunks)
+    return S3Response(status, headers, body, end - start)
 
 
-async def _range_checksum_headers(call: S3Request, version: Version, *, is_part_of: bool) -> dict[str, str]:
+async def _range_checksum_headers(call: S3Request, version: Version, *, is_partial: bool) -> dict[str, str]:
     """Returns the checksum headers of a whole object or one uploaded part, and none for other byte ranges."""
     checksum = version.checksum
-    if not is_part_of or checksum is None:
+    if not is_partial or checksum is None:
         return checksum_headers(checksum)
     if "partNumber" not in call.query:
         return {}
     if isinstance(version.content, Parts):
-        number = version.content.numbers[parse_part_number(call.query["partNumber"]) - 1]
-        wanted = GetParts(bucket=call.bucket, upload=version.content.upload, numbers=(number,))
-        (part,) = await call.store.metadata.query(wanted)
-        checksum = part.checksum and replace(part.checksum, is_composite=checksum.is_composite)
+        index = parse_part_number(call.query["partNumber"]) - 1
+        uploaded_number = version.content.numbers[index]
+        query = GetParts(bucket=call.bucket, upload=version.content.upload, numbers=(uploaded_number,))
+        (part,) = await call.store.metadata.query(query)
+        if part.checksum is None:
+            return {}
+        checksum = replace(part.checksum, is_composite=checksum.is_composite)
     return checksum_headers(checksum)
 
 
@@ -128,11 +132,13 @@ def _requested_range(call: S3Request, version: Version, headers: dict[str, str])
         if field is not None:
             raise S3Error(ErrorCode.INVALID_REQUEST, "Cannot specify both Range header and partNumber query parameter")
         return _byte_range_of_part(part, version, headers)
-    unless = call.headers.get("if-range")
-    if field is None or (
-        unless is not None and unless != headers["last-modified"] and not etag_matches(unless, version.etag)
-    ):
+    if field is None:
         return None
+    if_range = call.headers.get("if-range")
+    if if_range is not None:
+        is_unchanged = if_range == headers["last-modified"] or etag_matches(if_range, version.etag)
+        if not is_unchanged:
+            return None
     return parse_range(field, version.size)
 
 

@@ -58,19 +58,28 @@ def parse_range(field: str | None, size: int) -> ByteRange | None:
 
     Raises S3Error (InvalidRange) if the range is unsatisfiable.
     """
-    found = _RANGE.fullmatch(field) if field is not None else None
-    if field is None or found is None or found[1] == found[2] == "":
+    if field is None:
         return None
-    if found[1] == "":
-        start = max(0, size - int(found[2]))
-        end = size
-        if not size and int(found[2]):
+    match = _RANGE.fullmatch(field)
+    if match is None:
+        return None
+    first = match[1]
+    last = match[2]
+    if not first and not last:
+        return None
+    end = size
+    if not first:
+        suffix_length = int(last)
+        if size == 0 and suffix_length > 0:
             return None  # A suffix range of an empty object is the entire object (RFC 9110, 14.1.2).
+        start = max(0, size - suffix_length)
     else:
-        start = int(found[1])
-        end = min(int(found[2]) + 1, size) if found[2] else size
-        if found[2] and int(found[2]) < start:
-            return None
+        start = int(first)
+        if last:
+            last_byte = int(last)
+            if last_byte < start:
+                return None
+            end = min(last_byte + 1, size)
     if start >= end:
         raise S3Error(ErrorCode.INVALID_RANGE, ActualObjectSize=str(size), RangeRequested=field)
     return ByteRange(start, end)

@@ -40,34 +40,37 @@ async def run_shared_action(call: S3Request, users: "ProcessUsers", form: dict[s
     """Runs an IAM action on the user store. Returns None if it concerns the metadata's own users. Raises AwsError."""
     action = form.get("Action", "")
     name = form.get("UserName", "")
-    own = [user for user in await call.store.metadata.query(ListUsers()) if not user.is_root]
+    all_metadata_users = await call.store.metadata.query(ListUsers())
+    metadata_users = [user for user in all_metadata_users if not user.is_root]
     try:
         if action == "ImportUsers":
-            return await _import_users(call, users, own)
-        stored = (await users.store.load()).users  # The local copy may not have the latest change yet.
-        stored = {key: user for key, user in stored.items() if user.scope in ("", users.access.service)}
+            return await _import_users(call, users, metadata_users)
+        directory = await users.store.load()  # The local copy may not have the latest change yet.
+        stored = {key: user for key, user in directory.users.items() if user.scope in ("", users.access.service)}
         if action == "ListUsers":
-            ids = {"root": "root"} | {each.id: each.id for each in own} | {key: each.id for key, each in stored.items()}
-            return [
-                ("Users", [("member", user_elements(*each)) for each in sorted(ids.items())]),
-                ("IsTruncated", False),
-            ]
+            return _list_users(metadata_users, stored)
         user = stored.get(name)
-        if any(each.id == name and (user is None or user.id != name) for each in own) or name == "root":
-            if "UserPolic" in action:
+        is_in_metadata = any(metadata_user.id == name for metadata_user in metadata_users)
+        is_imported = user is not None and user.id == name
+        if name == "root" or (is_in_metadata and not is_imported):
+            if "UserPolic" in action:  # The actions `*UserPolicy` and `ListUserPolicies`.
                 raise AwsError(
                     "NoSuchEntity", f"The user {name} is not in the user store; see `orrery users import`.", 404
                 )
             return None
         if action == "CreateUser":
-            return [("User", user_elements(name, (await _commit(users, lambda change: change.add_user(name))).id))]
+            created = await _commit(users, lambda change: change.add_user(name))
+            return [("User", user_elements(name, created.id))]
         if user is None:
             return None
         if action == "PutUserPolicy":
             await _validate_policy_document(call, form.get("PolicyDocument", ""))
-        result = _read(action, user, form) or await _commit(users, partial(_edit, action, name, form))
-        # An imported user also has a record in the metadata.
-        return None if action == "DeleteUser" and any(each.id == name for each in own) else result
+        result = _read(action, user, form)
+        if result is None:
+            result = await _commit(users, partial(_edit, action, name, form))
+        if action == "DeleteUser" and is_in_metadata:
+            return None  # The caller also deletes the imported user's record in the metadata.
+        return result
     except ChangeRejected as error:
         code, status = _ERRORS[error.reason]
         raise AwsError(code, str(error), status) from error
@@ -75,11 +78,20 @@ async def run_shared_action(call: S3Request, users: "ProcessUsers", form: dict[s
         raise AwsError("ServiceUnavailable", "The user store is unavailable.", 503) from error
 
 
+def _list_users(metadata_users: list[records.User], stored: dict[str, User]) -> Content:
+    id_by_name = {"root": "root"}
+    id_by_name |= {user.id: user.id for user in metadata_users}
+    id_by_name |= {name: user.id for name, user in stored.items()}
+    members = [("member", user_elements(name, user_id)) for name, user_id in sorted(id_by_name.items())]
+    return [("Users", members), ("IsTruncated", False)]
+
+
 async def _commit(users: "ProcessUsers", edit: Callable[[Change], T]) -> T:
-    return (await users.change(edit, actor="root"))[0]
+    result, _ = await users.change(edit, actor="root")
+    return result
 
 
-def _key(name: str, key: AccessKey) -> list[tuple[str, Content]]:
+def _key_elements(name: str, key: AccessKey) -> list[tuple[str, Content]]:
     return [("UserName", name), ("AccessKeyId", key.id), ("Status", "Active"), UNKNOWN_CREATE_DATE]
 
 
@@ -94,11 +106,12 @@ def _find_policy(user: User, name: str) -> str:
 
 
 def _read(action: str, user: User, form: dict[str, str]) -> "Content | None":
+    """Returns the result of a read-only action, or None for any other action."""
     match action:
         case "GetUser":
             return [("User", user_elements(user.name, user.id))]
         case "ListAccessKeys":
-            keys = [("member", _key(user.name, key)) for key in user.access_keys]
+            keys = [("member", _key_elements(user.name, key)) for key in user.access_keys]
             return [("AccessKeyMetadata", keys), ("IsTruncated", False)]
         case "ListUserPolicies":
             return [("PolicyNames", [("member", name) for name in _policy_names(user)]), ("IsTruncated", False)]
@@ -118,12 +131,12 @@ def _edit(action: str, name: str, form: dict[str, str], change: Change) -> Conte
             change.remove_user(name)
         case "CreateAccessKey":
             key = change.add_access_key(name)
-            return [("AccessKey", [*_key(name, key), ("SecretAccessKey", key.secret)])]
+            return [("AccessKey", [*_key_elements(name, key), ("SecretAccessKey", key.secret)])]
         case "DeleteAccessKey":
-            kept = tuple(key for key in user.access_keys if key.id != form.get("AccessKeyId"))
-            if kept == user.access_keys:
+            remaining = tuple(key for key in user.access_keys if key.id != form.get("AccessKeyId"))
+            if remaining == user.access_keys:
                 raise ChangeRejected("not found", "The access key cannot be found.")
-            change.update_user(name, access_keys=kept)
+            change.update_user(name, access_keys=remaining)
         case "PutUserPolicy":
             document = form.get("PolicyDocument", "")
             _validate_policy_name(user, policy)
@@ -151,24 +164,24 @@ async def _validate_policy_document(call: S3Request, document: str) -> None:
         raise AwsError("MalformedPolicyDocument", error.message) from error
 
 
-async def _import_users(call: S3Request, users: "ProcessUsers", own: list[records.User]) -> Content:
+async def _import_users(call: S3Request, users: "ProcessUsers", metadata_users: list[records.User]) -> Content:
     """Moves the access keys of the metadata's users to the user store. The user records stay, as ACLs name them."""
     all_keys = await call.store.metadata.query(ListAccessKeys())
     members: list[tuple[str, Content]] = []
-    for user in own:
+    for user in metadata_users:
         keys = [AccessKey(key.id, key.secret) for key in all_keys if key.user == user.id]
         if not keys:
             continue
         try:
             _, unconfirmed = await users.change(partial(_import_user, user.id, keys), actor="root")
-            result = f"run the import again; no confirmation from {', '.join(unconfirmed)}" if unconfirmed else ""
+            problem = f"run the import again; no confirmation from {', '.join(unconfirmed)}" if unconfirmed else ""
         except ChangeRejected as error:
-            result = str(error)
+            problem = str(error)
         # A key that stayed in the metadata would still work after it is revoked in the user store.
-        if not result:
+        if not problem:
             for key in keys:
                 await call.store.metadata.propose(DeleteAccessKey(id=key.id))
-        members.append(("member", [("UserName", user.id), ("Result", result or "imported")]))
+        members.append(("member", [("UserName", user.id), ("Result", problem or "imported")]))
     return [("Users", members)]
 
 
@@ -176,4 +189,5 @@ def _import_user(name: str, keys: list[AccessKey], change: Change) -> None:
     if name not in change.users or change.users[name].id != name:
         change.add_user(name, user_id=name)
         change.update_user(name, attributes={IMPORTED: "", f"{POLICY_PREFIX}imported": _IMPORTED_POLICY})
-    change.update_user(name, access_keys=tuple(dict.fromkeys([*change.user(name).access_keys, *keys])))
+    distinct_keys = dict.fromkeys([*change.user(name).access_keys, *keys])
+    change.update_user(name, access_keys=tuple(distinct_keys))

@@ -18,7 +18,8 @@ _is_id = re.compile(r"[A-Za-z0-9_.-]{1,64}").fullmatch
 
 
 async def _read_settings(call: S3Request) -> dict[str, bytes]:
-    return (await call.store.metadata.query(GetBucket(bucket=call.bucket))).settings
+    bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
+    return bucket.settings
 
 
 class DefaultedSetting(NamedTuple):
@@ -38,7 +39,8 @@ class DefaultedSetting(NamedTuple):
             yield S3Operation(verb + self.title, verb.upper(), ResourceLevel.BUCKET, action, respond, self.subresource)
 
     async def _get(self, call: S3Request) -> S3Response:
-        document = (await _read_settings(call)).get(self.subresource) or render(self.root, self.default)
+        settings = await _read_settings(call)
+        document = settings.get(self.subresource) or render(self.root, self.default)
         return S3Response(200, {"content-type": XML}, document)
 
     async def _put(self, call: S3Request) -> S3Response:
@@ -69,11 +71,11 @@ class NamedSettings(NamedTuple):
         yield S3Operation(f"DeleteBucket{self.root}", "DELETE", level, write, self._delete, name, parameters=("id",))
 
     def _setting_name(self, call: S3Request) -> str:
-        wanted = call.query.get("id", "")
-        if not _is_id(wanted):
+        configuration_id = call.query.get("id", "")
+        if not _is_id(configuration_id):
             message = "The ID must consist of 1 to 64 letters, digits, periods, dashes and underscores."
             raise S3Error(ErrorCode.INVALID_ARGUMENT, message, ArgumentName="id")
-        return f"{self.subresource}/{wanted}"
+        return f"{self.subresource}/{configuration_id}"
 
     async def _read_all(self, call: S3Request) -> dict[str, bytes]:
         settings = await _read_settings(call)
@@ -82,11 +84,14 @@ class NamedSettings(NamedTuple):
     async def _list(self, call: S3Request) -> S3Response:
         if call.query.get("continuation-token"):
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "The continuation token provided is incorrect")
-        found = [(self.root, content_of(parse(each, self.root))) for each in (await self._read_all(call)).values()]
-        return xml_response(self.list_root, [("IsTruncated", False), *found])
+        documents = await self._read_all(call)
+        elements = [(self.root, content_of(parse(document, self.root))) for document in documents.values()]
+        return xml_response(self.list_root, [("IsTruncated", False), *elements])
 
     async def _get(self, call: S3Request) -> S3Response:
-        if (document := (await _read_settings(call)).get(self._setting_name(call))) is None:
+        settings = await _read_settings(call)
+        document = settings.get(self._setting_name(call))
+        if document is None:
             raise S3Error(ErrorCode.NO_SUCH_CONFIGURATION)
         return S3Response(200, {"content-type": XML}, document)
 
@@ -95,14 +100,15 @@ class NamedSettings(NamedTuple):
         document = await call.read_document()
         if parse_stored_only(document, self.root).child_text("Id") != call.query["id"]:
             raise malformed_xml_error("The document's Id differs from the id parameter.")
-        documents = await self._read_all(call) | {name: document}
+        documents = await self._read_all(call)
+        documents[name] = document
         if len(documents) > CONFIGURATIONS_MAX or sum(map(len, documents.values())) > TOTAL_BYTES_MAX:
             raise S3Error(ErrorCode.TOO_MANY_CONFIGURATIONS)
         await call.store.metadata.propose(SetBucketSetting(bucket=call.bucket, name=name, document=document))
         return S3Response(204)
 
     async def _delete(self, call: S3Request) -> S3Response:
-        await self._get(call)
+        await self._get(call)  # Raises S3Error if the configuration does not exist.
         delete = SetBucketSetting(bucket=call.bucket, name=self._setting_name(call), document=None)
         await call.store.metadata.propose(delete)
         return S3Response(204)

@@ -38,11 +38,11 @@ from services.objects.metadata.uploads import (
     ListUploads,
     PutPart,
 )
-from services.objects.records import Checksum, Part, Upload, make_upload_id
+from services.objects.records import UPLOAD_ID_BYTES, Checksum, Part, Upload, make_upload_id
 from services.objects.rules.encryption import NONCE_BYTES, DataKey, encryption_headers, require_customer_key
 from services.objects.rules.lifecycle import abort_headers, expiration_header
 from services.objects.times import format_iso_time
-from services.objects.xml_documents import Content, escape_text, malformed_xml_error, parse_large
+from services.objects.xml_documents import Content, Element, escape_text, malformed_xml_error, parse_large
 
 PARTS_MAX = 10_000
 LISTED_MAX = 1000
@@ -90,8 +90,10 @@ def _requested_checksum_type(call: S3Request) -> tuple[str, bool]:
         )
     if not algorithm:
         return DEFAULT_CHECKSUM, False
-    is_composite = kind == "COMPOSITE" or (not kind and algorithm != DEFAULT_CHECKSUM)
-    if (is_composite and algorithm == DEFAULT_CHECKSUM) or (not is_composite and algorithm not in FULL_OBJECT):
+    supports_composite = algorithm != DEFAULT_CHECKSUM
+    is_composite = kind == "COMPOSITE" if kind else supports_composite
+    is_supported = supports_composite if is_composite else algorithm in FULL_OBJECT
+    if not is_supported:
         message = f"The {kind} checksum type cannot be used with the {algorithm.lower()} checksum algorithm."
         raise S3Error(ErrorCode.INVALID_REQUEST, message)
     return algorithm, is_composite
@@ -116,27 +118,29 @@ async def _authorize_continuation(call: S3Request) -> None:
         if denial.code is not ErrorCode.ACCESS_DENIED:
             raise
         try:
-            template = (await _find_upload(call)).template
+            upload = await _find_upload(call)
         except S3Error as error:
-            raise denial if error.code is ErrorCode.NO_SUCH_UPLOAD else error from None
-        context = {f"s3:{name}": [value] for name, value in encryption_headers(template).items()}
+            if error.code is ErrorCode.NO_SUCH_UPLOAD:
+                raise denial from None
+            raise error from None
+        context = {f"s3:{name}": [value] for name, value in encryption_headers(upload.template).items()}
         await call.authorize("s3:PutObject", call.bucket, call.key, context=context)
 
 
 async def _upload_part(call: S3Request) -> S3Response:
     number = parse_part_number(call.query.get("partNumber", ""))
     upload = await _find_upload(call)
-    sealed = await _part_data_key(call, upload)
-    stored = await store_payload(call.store, call.payload(upload.checksum_algorithm), sealed)
-    part = await _put_part(call, upload, number, stored, sealed)
+    data_key = await _part_data_key(call, upload)
+    stored = await store_payload(call.store, call.payload(upload.checksum_algorithm), data_key)
+    part = await _put_part(call, upload, number, stored, data_key)
     sse_headers = encryption_headers(upload.template)
     return S3Response(200, {"etag": f'"{part.etag}"', **checksum_headers(part.checksum), **sse_headers})
 
 
 async def _part_data_key(call: S3Request, upload: Upload) -> DataKey | None:
     """Returns the upload's encryption key with a fresh nonce for a new part. Raises S3Error."""
-    sealed = await resolve_data_key(call.store, upload.template.encryption, call.headers)
-    return None if sealed is None else DataKey(sealed.key, call.store.random.bytes(NONCE_BYTES))
+    data_key = await resolve_data_key(call.store, upload.template.encryption, call.headers)
+    return None if data_key is None else DataKey(data_key.key, call.store.random.bytes(NONCE_BYTES))
 
 
 async def _copy_part(call: S3Request) -> S3Response:
@@ -156,11 +160,11 @@ async def _copy_part(call: S3Request) -> S3Response:
         message = f"Range specified is not valid for source object of size: {size}"
         raise S3Error(ErrorCode.INVALID_RANGE, message, RangeRequested=field)
 
-    sealed = await _part_data_key(call, upload)
+    data_key = await _part_data_key(call, upload)
 
     async def copy() -> S3Response:
-        stored = await store_copy(call, source, start, end, upload.checksum_algorithm, sealed)
-        part = await _put_part(call, upload, number, stored, sealed)
+        stored = await store_copy(call, source, start, end, upload.checksum_algorithm, data_key)
+        part = await _put_part(call, upload, number, stored, data_key)
         response = xml_response("CopyPartResult", copy_result_elements(part.modified_ms, part.etag, part.checksum))
         response.headers |= encryption_headers(upload.template) | source_version_header(source)
         return response
@@ -169,7 +173,7 @@ async def _copy_part(call: S3Request) -> S3Response:
 
 
 async def _put_part(
-    call: S3Request, upload: Upload, number: int, stored: UncommittedContent, sealed: DataKey | None
+    call: S3Request, upload: Upload, number: int, stored: UncommittedContent, data_key: DataKey | None
 ) -> Part:
     part = Part(
         number=number,
@@ -178,26 +182,34 @@ async def _put_part(
         etag=stored.etag,
         content=stored.content,
         checksum=stored.checksum,
-        nonce=b"" if sealed is None else sealed.nonce,
+        nonce=b"" if data_key is None else data_key.nonce,
     )
     await commit_content(call.store, stored, PutPart(bucket=call.bucket, upload=upload.id, part=part))
     return part
 
 
-async def _complete_upload(call: S3Request) -> S3Response:
-    body = await call.read_document(has_checksum=False, size_max=LIST_BYTES_MAX)
-    document = await parse_large(body, "CompleteMultipartUpload")
+def _parse_completed_parts(document: Element) -> dict[int, CompletedPart]:
+    """Returns the parts that a CompleteMultipartUpload document lists, by number. Raises S3Error (MalformedXML)."""
     parts = {}
     for element in document.find_all("Part"):
         number = element.child_text("PartNumber") or ""
         etag = element.child_text("ETag")
-        if not (number.isascii() and number.isdigit() and len(number) < 9) or etag is None:
+        is_integer = number.isascii() and number.isdigit() and len(number) < 9
+        if not is_integer or etag is None:
             raise malformed_xml_error()
-        values = [child.text.strip() for child in element.children if child.name.startswith("Checksum")]
+        checksums = [child.text.strip() for child in element.children if child.name.startswith("Checksum")]
+        checksum = checksums[0] if checksums else ""
         # Clients may list a re-uploaded part twice; the later entry applies.
-        parts[int(number)] = CompletedPart(int(number), etag.strip('"'), values[0] if values else "")
+        parts[int(number)] = CompletedPart(int(number), etag.strip('"'), checksum)
     if not 1 <= len(parts) <= PARTS_MAX:
         raise malformed_xml_error()
+    return parts
+
+
+async def _complete_upload(call: S3Request) -> S3Response:
+    body = await call.read_document(has_checksum=False, size_max=LIST_BYTES_MAX)
+    document = await parse_large(body, "CompleteMultipartUpload")
+    parts = _parse_completed_parts(document)
     try:
         upload = await _find_upload(call)
         require_customer_key(upload.template.encryption, call.headers)
@@ -223,7 +235,8 @@ async def _complete_upload(call: S3Request) -> S3Response:
     async def commit_and_respond() -> S3Response:
         failpoint(BEFORE_COMPLETE)
         try:
-            version = await call.store.metadata.propose(await with_origin(call, complete))
+            command = await with_origin(call, complete)
+            version = await call.store.metadata.propose(command)
         except S3Error as error:
             error.details["UploadId"] = call.query["uploadId"]
             raise
@@ -269,14 +282,20 @@ def _expected_checksum(call: S3Request) -> Checksum | None:
     stated = checksum_from_headers(call.headers)
     if stated is None:
         return None
+    algorithm, value = stated
     kind = call.headers.get("x-amz-checksum-type", "").upper()
-    return Checksum(*stated, kind == "COMPOSITE" or (not kind and "-" in stated[1]))
+    has_part_count = "-" in value
+    is_composite = kind == "COMPOSITE" if kind else has_part_count
+    return Checksum(algorithm, value, is_composite)
 
 
 async def _abort_upload(call: S3Request) -> S3Response:
     started = call.headers.get("x-amz-if-match-initiated-time")
-    if started is not None and http_date_ms(started) // 1000 != (await _find_upload(call)).started_ms // 1000:
-        raise S3Error(ErrorCode.PRECONDITION_FAILED)
+    if started is not None:
+        expected_s = http_date_ms(started) // 1000
+        upload = await _find_upload(call)
+        if upload.started_ms // 1000 != expected_s:
+            raise S3Error(ErrorCode.PRECONDITION_FAILED)
     abort = AbortUpload(bucket=call.bucket, key=call.key, upload=_upload_id(call), aborted_ms=call.store.now_ms())
     await call.store.metadata.propose(abort)
     return S3Response(204)
@@ -285,12 +304,12 @@ async def _abort_upload(call: S3Request) -> S3Response:
 async def _list_parts(call: S3Request) -> S3Response:
     limit = call.int_parameter("max-parts", LISTED_MAX, LISTED_MAX)
     after = call.int_parameter("part-number-marker", 0, PARTS_MAX)
-    wanted = ListParts(bucket=call.bucket, upload=_upload_id(call), after=after, limit=max(limit, 1))
-    page = await call.store.metadata.query(wanted)
+    query = ListParts(bucket=call.bucket, upload=_upload_id(call), after=after, limit=max(limit, 1))
+    page = await call.store.metadata.query(query)
     if page.upload.key != call.key:
         raise S3Error(ErrorCode.NO_SUCH_UPLOAD, UploadId=call.query["uploadId"])
     parts = page.parts[:limit]
-    write_owner = await make_owner_renderer(call)
+    render_owner = await make_owner_renderer(call)
     owner = page.upload.template.owner
     content: list[tuple[str, Content]] = [
         ("Bucket", call.bucket),
@@ -307,16 +326,16 @@ async def _list_parts(call: S3Request) -> S3Response:
     for part in parts:
         result = copy_result_elements(part.modified_ms, part.etag, part.checksum)
         content.append(("Part", [("PartNumber", part.number), ("Size", part.size), *result]))
-    response = xml_response("ListPartsResult", content, write_owner(owner, "Initiator") + write_owner(owner))
+    response = xml_response("ListPartsResult", content, render_owner(owner, "Initiator") + render_owner(owner))
     response.headers |= abort_headers(await call.find_bucket(), page.upload)
     return response
 
 
 async def _list_uploads(call: S3Request) -> S3Response:
-    text = ListingRenderer(call)
+    renderer = ListingRenderer(call)
     limit = call.int_parameter("max-uploads", LISTED_MAX, LISTED_MAX)
     marker = call.query.get("upload-id-marker", "")
-    wanted = ListUploads(
+    query = ListUploads(
         bucket=call.bucket,
         prefix=call.query.get("prefix", ""),
         delimiter=call.query.get("delimiter", ""),
@@ -325,29 +344,29 @@ async def _list_uploads(call: S3Request) -> S3Response:
         after_upload=_decode_upload_id(marker) if marker and call.query.get("key-marker") else b"",
         limit=max(limit, 1),
     )
-    page = await call.store.metadata.query(wanted)
+    page = await call.store.metadata.query(query)
     call.reject_if_newer_bucket(page.bucket)
     content: list[tuple[str, Content]] = [
         ("Bucket", call.bucket),
-        *text.render_request_parameters(call, "KeyMarker", "UploadIdMarker", "Prefix", "Delimiter", "EncodingType"),
+        *renderer.render_request_parameters(call, "KeyMarker", "UploadIdMarker", "Prefix", "Delimiter", "EncodingType"),
         ("MaxUploads", limit),
         ("IsTruncated", bool(page.next_key) and limit > 0),
     ]
     if page.next_key and limit:
-        content.append(("NextKeyMarker", text.encode_key(page.next_key)))
+        content.append(("NextKeyMarker", renderer.encode_key(page.next_key)))
         content.append(("NextUploadIdMarker", _encode_upload_id(call, page.next_upload)))
-    write_owner = await make_owner_renderer(call)
-    entries = "".join(_render_upload(call, text, upload, write_owner) for upload in page.uploads[:limit])
-    prefixes = text.render_common_prefixes(page.prefixes[:limit])
+    render_owner = await make_owner_renderer(call)
+    entries = "".join(_render_upload(call, renderer, upload, render_owner) for upload in page.uploads[:limit])
+    prefixes = renderer.render_common_prefixes(page.prefixes[:limit])
     return xml_response("ListMultipartUploadsResult", content, entries + prefixes)
 
 
-def _render_upload(call: S3Request, text: ListingRenderer, upload: Upload, write_owner: Callable[..., str]) -> str:
+def _render_upload(call: S3Request, renderer: ListingRenderer, upload: Upload, render_owner: Callable[..., str]) -> str:
     owner = upload.template.owner
     return (
-        f"<Upload><Key>{escape_text(text.encode_key(upload.key))}</Key>"
+        f"<Upload><Key>{escape_text(renderer.encode_key(upload.key))}</Key>"
         f"<UploadId>{_encode_upload_id(call, upload.id)}</UploadId>"
-        f"{write_owner(owner, 'Initiator')}{write_owner(owner)}"
+        f"{render_owner(owner, 'Initiator')}{render_owner(owner)}"
         f"<StorageClass>{upload.template.headers.get('x-amz-storage-class', 'STANDARD')}</StorageClass>"
         f"<Initiated>{format_iso_time(upload.started_ms)}</Initiated>"
         f"<ChecksumAlgorithm>{upload.checksum_algorithm}</ChecksumAlgorithm>"
@@ -366,18 +385,28 @@ def _upload_id(call: S3Request) -> bytes:
 
 def _decode_upload_id(text: str) -> bytes:
     try:
-        upload = bytes.fromhex(text) if len(text) == 32 else urlsafe_b64decode(text + "==")
+        is_hexadecimal = len(text) == 2 * UPLOAD_ID_BYTES
+        upload = bytes.fromhex(text) if is_hexadecimal else urlsafe_b64decode(text + "==")
     except (Base64Error, ValueError):
         upload = b""
-    if len(upload) != 16:
+    if len(upload) != UPLOAD_ID_BYTES:
         raise S3Error(ErrorCode.NO_SUCH_UPLOAD, UploadId=text)
     return upload
 
 
-_NUMBER = ("partNumber",)
+_PART_PARAMETERS = ("partNumber",)
 _CONTINUATIONS = (
-    S3Operation("UploadPart", "PUT", ResourceLevel.OBJECT, "", _upload_part, "uploadId", parameters=_NUMBER),
-    S3Operation("UploadPartCopy", "PUT", ResourceLevel.OBJECT, "", _copy_part, "uploadId", True, _NUMBER),
+    S3Operation("UploadPart", "PUT", ResourceLevel.OBJECT, "", _upload_part, "uploadId", parameters=_PART_PARAMETERS),
+    S3Operation(
+        "UploadPartCopy",
+        "PUT",
+        ResourceLevel.OBJECT,
+        "",
+        _copy_part,
+        "uploadId",
+        has_source=True,
+        parameters=_PART_PARAMETERS,
+    ),
     S3Operation("CompleteMultipartUpload", "POST", ResourceLevel.OBJECT, "", _complete_upload, "uploadId"),
 )
 OPERATIONS = (

@@ -61,7 +61,8 @@ async def add_body_digest(call: S3Request) -> None:
     if _DIGEST in call.headers:
         return
     buffer = memoryview(bytearray(FORM_BYTES_MAX + 1))
-    form = bytes(buffer[: await call.http.stream.read_into(buffer)])
+    size = await call.http.stream.read_into(buffer)
+    form = bytes(buffer[:size])
     if len(form) > FORM_BYTES_MAX:
         raise S3Error(ErrorCode.ENTITY_TOO_LARGE)
     call.headers[_DIGEST] = sha256(form).hexdigest()
@@ -70,7 +71,8 @@ async def add_body_digest(call: S3Request) -> None:
 
 async def _read_form(call: S3Request) -> dict[str, str]:
     """Returns the parameters of an IAM or STS request. Raises S3Error."""
-    form = dict(parse_qsl((await call.read_document()).decode(errors="replace"), keep_blank_values=True))
+    body = await call.read_document()
+    form = dict(parse_qsl(body.decode(errors="replace"), keep_blank_values=True))
     return {**form, **call.query} if has_action_in_query(call) else form
 
 
@@ -80,7 +82,8 @@ async def _manage_users(call: S3Request) -> S3Response:
         raise AwsError("AccessDenied", "Only the root user can manage users.", 403)
     form: dict[str, str] = call.decoded
     action = form.get("Action", "")
-    response = IAM_ENVELOPE.query_response(action, await _run_action(call, action, form), call.request_id)
+    result = await _run_action(call, action, form)
+    response = IAM_ENVELOPE.query_response(action, result, call.request_id)
     return S3Response(200, {"content-type": response.content_type}, response.body)
 
 
@@ -88,10 +91,11 @@ async def _run_action(call: S3Request, action: str, form: dict[str, str]) -> Con
     if call.store.users is not None:
         from services.objects.api.s3.shared_iam import run_shared_action  # Most clusters have no user store.
 
-        if (result := await run_shared_action(call, call.store.users, form)) is not None:
+        result = await run_shared_action(call, call.store.users, form)
+        if result is not None:
             return result
-        if "UserPolic" in action:
-            await _find_user(call, form)
+        if "UserPolic" in action:  # The actions `*UserPolicy` and `ListUserPolicies`.
+            await _find_user(call, form)  # NoSuchEntity takes precedence over InvalidAction.
     if action not in _HANDLERS:
         raise AwsError("InvalidAction", f"The action {action!r} is not supported.")
     return await _HANDLERS[action](call, form)
@@ -107,13 +111,17 @@ async def _find_user(call: S3Request, form: dict[str, str]) -> User:
 
 async def _create_user(call: S3Request, form: dict[str, str]) -> Content:
     name = form.get("UserName", "")
-    if not (name.isascii() and name.replace("-", "").replace("_", "").isalnum() and len(name) <= 64):
+    has_valid_characters = name.isascii() and name.replace("-", "").replace("_", "").isalnum()
+    if not has_valid_characters or len(name) > 64:
         raise AwsError("ValidationError", "A user name must consist of up to 64 letters, digits, - and _.", 400)
-    if any(user.id == name for user in await call.store.metadata.query(ListUsers())):
+    users = await call.store.metadata.query(ListUsers())
+    if any(user.id == name for user in users):
         raise AwsError("EntityAlreadyExists", f"User with name {name} already exists.", 409)
-    tags = {
-        form[key]: form.get(f"{key[:-3]}Value", "") for key in form if key.startswith("Tags.") and key[-3:] == "Key"
-    }
+    tags = {}
+    for parameter, tag_name in form.items():
+        if parameter.startswith("Tags.") and parameter.endswith("Key"):
+            value_parameter = parameter.removesuffix("Key") + "Value"
+            tags[tag_name] = form.get(value_parameter, "")
     user = User(id=name, name=name, email=tags.get("email", ""))
     await call.store.metadata.propose(PutUser(user=user))
     return [("User", user_elements(user.id, user.id))]
@@ -124,17 +132,23 @@ async def _get_user(call: S3Request, form: dict[str, str]) -> Content:
     return [("User", user_elements(user.id, user.id))]
 
 
+async def _access_keys_of(call: S3Request, user: User) -> list[AccessKey]:
+    all_keys = await call.store.metadata.query(ListAccessKeys())
+    return [key for key in all_keys if key.user == user.id]
+
+
 async def _delete_user(call: S3Request, form: dict[str, str]) -> Content:
     user = await _find_user(call, form)
-    if user.is_root or any(key.user == user.id for key in await call.store.metadata.query(ListAccessKeys())):
+    if user.is_root or await _access_keys_of(call, user):
         raise AwsError("DeleteConflict", "Cannot delete entity, must delete access keys first.", 409)
     await call.store.metadata.propose(DeleteUser(id=user.id))
     return []
 
 
 async def _list_users(call: S3Request, _form: dict[str, str]) -> Content:
-    users = [("member", user_elements(user.id, user.id)) for user in await call.store.metadata.query(ListUsers())]
-    return [("Users", users), ("IsTruncated", False)]
+    users = await call.store.metadata.query(ListUsers())
+    members = [("member", user_elements(user.id, user.id)) for user in users]
+    return [("Users", members), ("IsTruncated", False)]
 
 
 async def _create_access_key(call: S3Request, form: dict[str, str]) -> Content:
@@ -153,7 +167,8 @@ async def _create_access_key(call: S3Request, form: dict[str, str]) -> Content:
 async def _delete_access_key(call: S3Request, form: dict[str, str]) -> Content:
     key_id = form.get("AccessKeyId", "")
     user = await _find_user(call, form)
-    if not any(key.id == key_id and key.user == user.id for key in await call.store.metadata.query(ListAccessKeys())):
+    keys = await _access_keys_of(call, user)
+    if not any(key.id == key_id for key in keys):
         raise AwsError("NoSuchEntity", f"The Access Key with id {key_id} cannot be found.", 404)
     await call.store.metadata.propose(DeleteAccessKey(id=key_id))
     return []
@@ -161,7 +176,7 @@ async def _delete_access_key(call: S3Request, form: dict[str, str]) -> Content:
 
 async def _list_access_keys(call: S3Request, form: dict[str, str]) -> Content:
     user = await _find_user(call, form)
-    keys = [key for key in await call.store.metadata.query(ListAccessKeys()) if key.user == user.id]
+    keys = await _access_keys_of(call, user)
     return [("AccessKeyMetadata", [("member", _access_key_elements(key)) for key in keys]), ("IsTruncated", False)]
 
 

@@ -51,13 +51,13 @@ async def put_version(call: S3Request, payload: Payload, operation: str = "") ->
     condition = write_condition(call.headers)
     await call.authorize_etag_comparison(call.key, condition)
     version = await new_version(call)
-    stored = await store_payload(
-        call.store, payload, await resolve_data_key(call.store, version.encryption, call.headers)
-    )
+    data_key = await resolve_data_key(call.store, version.encryption, call.headers)
+    stored = await store_payload(call.store, payload, data_key)
     await discard_if_bucket_recreated(call, stored)
     version = replace(version, modified_ms=call.store.now_ms(), **stored._asdict())
     put = PutObject(bucket=call.bucket, key=call.key, version=version, condition=condition)
-    return await commit_content(call.store, stored, await with_origin(call, put, operation))
+    command = await with_origin(call, put, operation)
+    return await commit_content(call.store, stored, command)
 
 
 async def _authorize_object_deletion(call: S3Request) -> None:
@@ -88,7 +88,10 @@ async def _authorize_deletion(
 
 async def _delete(call: S3Request, key: str, version_id: int | None, condition: WriteCondition) -> DeleteResult:
     """Performs the authorized deletion of one object or object version. Raises S3Error."""
-    may_be_locked = version_id is not None and (await call.find_bucket()).object_lock
+    may_be_locked = False
+    if version_id is not None:
+        bucket = await call.find_bucket()
+        may_be_locked = bucket.object_lock
     delete = DeleteObject(
         bucket=call.bucket,
         key=key,
@@ -99,7 +102,8 @@ async def _delete(call: S3Request, key: str, version_id: int | None, condition: 
         condition=condition,
     )
     failpoint(BEFORE_DELETE)
-    deleted = await call.store.metadata.propose(await with_origin(call, delete))
+    command = await with_origin(call, delete)
+    deleted = await call.store.metadata.propose(command)
     failpoint(AFTER_DELETE)
     return deleted
 
@@ -108,11 +112,13 @@ async def _decode_deletions(call: S3Request) -> Element:
     if "content-md5" not in call.headers and checksum_from_headers(call.headers) is None:
         message = "Missing required header for this request: Content-MD5 OR x-amz-checksum-*"
         raise S3Error(ErrorCode.INVALID_REQUEST, message)
-    document = check_elements(await parse_large(await call.read_document(size_max=LIST_BYTES_MAX), "Delete"))
+    body = await call.read_document(size_max=LIST_BYTES_MAX)
+    document = check_elements(await parse_large(body, "Delete"))
     entries = list(document.find_all("Object"))
     if not 1 <= len(entries) <= DELETIONS_MAX:
         raise malformed_xml_error()
-    call.record_keys(key.text for entry in entries if (key := entry.find("Key")) is not None)
+    key_elements = (entry.find("Key") for entry in entries)
+    call.record_keys(key.text for key in key_elements if key is not None)
     return document
 
 
@@ -124,7 +130,7 @@ async def _find_bucket_of_deletions(call: S3Request) -> None:
 async def _delete_objects(call: S3Request) -> S3Response:
     document: Element = call.decoded
     is_quiet = (document.child_text("Quiet") or "").lower() == "true"
-    # Each entry is authorized separately, which takes milliseconds with a large policy. They then start in groups.
+    # Authorizing an entry takes milliseconds with a large policy, so one group starts per iteration of the event loop.
     policies = applicable_policies(call.requester, await call.find_bucket())
     group_size = POLICY_CHECKS_AT_ONCE if policies else DELETIONS_MAX
     entries = list(document.find_all("Object"))
@@ -136,16 +142,22 @@ async def _delete_objects(call: S3Request) -> S3Response:
         return await _delete_batch_entry(call, entry, fails=position in failing)
 
     results = await asyncio.gather(*starmap(delete_in_turn, enumerate(entries)))
-    return xml_response("DeleteResult", [result for result in results if result[0] == "Error" or not is_quiet])
+    if is_quiet:
+        results = [(name, content) for name, content in results if name == "Error"]
+    return xml_response("DeleteResult", results)
 
 
 def _failing_positions(call: S3Request, entries: list[Element]) -> set[int]:
     """Returns the entries that the fault `partial` fails: those that its rule selects, or the second half if all."""
-    if (fault := call.fault) is None or fault.kind != PARTIAL:
+    fault = call.fault
+    if fault is None or fault.kind != PARTIAL:
         return set()
     names = (resource_name(call.bucket, entry.child_text("Key") or "") for entry in entries)
     selected = [position for position, name in enumerate(names) if fault.selects(name)]
-    return set(selected if 0 < len(selected) < len(entries) else range(len(entries) // 2, len(entries)))
+    if 0 < len(selected) < len(entries):
+        return set(selected)
+    second_half = range(len(entries) // 2, len(entries))
+    return set(second_half)
 
 
 async def _delete_batch_entry(call: S3Request, entry: Element, *, fails: bool) -> tuple[str, Content]:
@@ -156,15 +168,15 @@ async def _delete_batch_entry(call: S3Request, entry: Element, *, fails: bool) -
     key = entry.find("Key")
     if key is None or not key.text:
         raise malformed_xml_error()
-    named = entry.child_text("VersionId")
-    version: list[tuple[str, Content]] = [("VersionId", named)] if named else []
+    version_text = entry.child_text("VersionId")
+    version: list[tuple[str, Content]] = [("VersionId", version_text)] if version_text else []
     try:
-        matches = (entry.child_text("ETag") or "").strip('"')
-        if not matches and entry.find("ETag") is not None:
+        etag = (entry.child_text("ETag") or "").strip('"')
+        if not etag and entry.find("ETag") is not None:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "The ETag to match is empty.")
-        condition = condition_of(matches, "", entry.child_text("Size"), entry.child_text("LastModifiedTime"))
-        context = {"s3:if-match": [entry.child_text("ETag") or ""] if matches else None}
-        version_id = parse_version_id(named or None)
+        condition = condition_of(etag, "", entry.child_text("Size"), entry.child_text("LastModifiedTime"))
+        context = {"s3:if-match": [entry.child_text("ETag") or ""] if etag else None}
+        version_id = parse_version_id(version_text or None)
         await _authorize_deletion(call, key.text, version_id, condition, context)
         if fails:
             call.has_failed_by_fault = True
