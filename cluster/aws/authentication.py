@@ -112,8 +112,10 @@ class AwsAuthenticator:
     def _verify_with_template(self, request: Request) -> _Key | None:
         """Returns the key of a correctly signed request of the usual form, and None for any other request."""
         headers = request.headers.first_values
+        if request.target != "/" or request.method != "POST":
+            return None
         has_repeated_headers = len(headers) != len(request.headers.fields)
-        if request.target != "/" or request.method != "POST" or has_repeated_headers:
+        if has_repeated_headers:
             return None
         authorization = headers.get("authorization", "")
         time = headers.get("x-amz-date", "")

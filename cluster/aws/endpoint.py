@@ -137,7 +137,7 @@ class AwsEndpoint:
                 return serve_and_report_fault(self.handle, http)
             hop, peer = self._forwarded.decode(headers[FORWARDED_HEADER], http.target)
             # S3's signature errors quote the signed headers, and a client could replay this one from another address.
-            fields = [(name, value) for name, value in http.headers.fields if name != FORWARDED_HEADER]
+            fields = [field for field in http.headers.fields if field[0] != FORWARDED_HEADER]
             http = replace(http, peer=peer or http.peer, headers=Headers(fields))
             if hop is Hop.IF_BUCKET:
                 return self._serve_if_bucket_exists(http)

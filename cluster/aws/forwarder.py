@@ -229,7 +229,7 @@ def _encode_request(request: Request, forwarded: str) -> tuple[bytes, bytes]:
 
 async def _to_response(reply: StreamedResponse, request: Request) -> Response:
     omitted = _RESPONSE_FRAMING if isinstance(request, ForwardedRequest) else _HIDDEN_FROM_CLIENTS
-    headers = [(name, value) for name, value in reply.headers.fields if name not in omitted]
+    headers = [field for field in reply.headers.fields if field[0] not in omitted]
     length = reply.stream.length
     if request.method == "HEAD":
         return Response(reply.status, b"", "", headers, int(reply.headers.get("content-length", "0")))

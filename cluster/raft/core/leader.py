@@ -142,9 +142,10 @@ def _on_append_acknowledged(core: RaftState, message: RaftMessage, progress: Pro
         # A follower cannot have entries beyond the leader's log. A faulty peer must not move the commit index.
         return
     advanced = progress.on_acknowledged(message.index)
-    confirms_probe = progress.state is ProgressState.PROBE and message.index == progress.match
-    if not advanced and not confirms_probe:
-        return
+    if not advanced:
+        confirms_probe = progress.state is ProgressState.PROBE and message.index == progress.match
+        if not confirms_probe:
+            return
     core.replication_due = True
     if progress.state is ProgressState.REPLICATE:
         progress.inflights.free_through(message.index)

@@ -94,8 +94,10 @@ class RaftLog:
         if unstable.snapshot is not None:
             raise LogCompacted(f"entries from {low}: the log starts at {self.first_index}")
         stable = self.storage.entries(low, min(high, offset), bytes_max)
+        if high <= offset:
+            return stable
         is_cut_by_limit = len(stable) < offset - low
-        if high <= offset or is_cut_by_limit:
+        if is_cut_by_limit:
             return stable
         remaining_bytes = bytes_max - entries_bytes(stable)
         tail = unstable.entries[: high - offset]
