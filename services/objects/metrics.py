@@ -39,7 +39,7 @@ class RepairMetrics(Collector):
         yield CounterMetricFamily(
             "orrery_objects_shards_damaged",
             "Corrupt fragments found by scrubbing.",
-            sum(each.damaged for each in self._scrubbers),
+            sum(scrubber.damaged for scrubber in self._scrubbers),
         )
         if self._repairs is None:
             return
@@ -48,25 +48,26 @@ class RepairMetrics(Collector):
             "Blobs queued for repair or relocation on this process.",
             len(self._repairs),
         )
-        leading = [each for each in self._scanners if each.is_leader]
+        leading = [scanner for scanner in self._scanners if scanner.is_leader]
         text = "Blobs of this process's repair scans that have missing fragments on a drive or must move off it."
-        lacking = sum((each.pending_by_drive for each in leading), Counter[int]())
-        samples = [(str(drive), number) for drive, number in lacking.items()]
+        pending_by_drive = sum((scanner.pending_by_drive for scanner in leading), Counter[int]())
+        samples = [(str(drive), count) for drive, count in pending_by_drive.items()]
         yield labelled_metric_family(
             GaugeMetricFamily, "orrery_objects_drive_blobs_to_repair", text, ("drive",), samples
         )
-        spare = GaugeMetricFamily(
+        endangered = GaugeMetricFamily(
             "orrery_objects_blobs_endangered",
             "Degraded blobs of this process's repair scans, by how many more fragments they can lose (-1: unreadable)."
             " Absent while the count is in progress.",
             labels=("spare",),
         )
-        counted = [each.degraded_count_by_redundancy for each in leading]
-        if counted and None not in counted:
-            total = sum(filter(None, counted), Counter[int]())
-            for left in sorted({-1, 0, *total}):
-                spare.add_metric((str(left),), total[left])
-        yield spare
+        counts_by_scan = [scanner.degraded_count_by_redundancy for scanner in leading]
+        if counts_by_scan and None not in counts_by_scan:
+            total = sum(filter(None, counts_by_scan), Counter[int]())
+            # The series for -1 and 0 are reported even if their count is zero.
+            for spare in sorted({-1, 0, *total}):
+                endangered.add_metric((str(spare),), total[spare])
+        yield endangered
         yield CounterMetricFamily(
             "orrery_objects_blobs_repaired", "Blobs repaired or moved by this process.", self._repairs.repaired.total()
         )
@@ -81,7 +82,7 @@ class RepairMetrics(Collector):
         yield CounterMetricFamily(
             "orrery_objects_shards_orphaned",
             "Orphaned fragments that were deleted.",
-            sum(each.orphans for each in self._scanners),
+            sum(scanner.orphans for scanner in self._scanners),
         )
 
 

@@ -115,13 +115,17 @@ def find_violation(element: Element, schema: Schema) -> str:
         return f"{element.name} cannot have attributes."
     seen = set()
     for child in element.children:
-        if (expected := schema.get(child.name)) is None:
-            if child.children or child.text.strip() or child.has_attributes or element.name in ("Filter", "And"):
+        expected = schema.get(child.name)
+        if expected is None:
+            has_content = child.children or child.text.strip() or child.has_attributes
+            if has_content or element.name in ("Filter", "And"):
                 return f"{element.name} cannot contain {child.name[:100]}."
         elif child.name in seen and not isinstance(expected, Repeated):
             return f"{element.name} cannot contain more than one {child.name}."
-        elif violation := find_violation(child, expected.children if isinstance(expected, Repeated) else expected):
-            return violation
+        else:
+            child_schema = expected.children if isinstance(expected, Repeated) else expected
+            if violation := find_violation(child, child_schema):
+                return violation
         seen.add(child.name)
     return ""
 

@@ -44,8 +44,11 @@ class PlacedMetadata:
         self.shards = shards
         self.shard_count = len(shards.group_ids)
         self._cache: OrderedDict[object, _CachedResult] = OrderedDict()
+        """The recent results for shards without a local replica, by query, oldest first."""
         self._current_until_s = [0.0] * self.shard_count
+        """For each shard, the time until which its local replica may serve `_CACHED_QUERIES`."""
         self._loading: dict[object, asyncio.Event] = {}
+        """The cacheable queries that are in flight, each with an event that is set when it ends."""
         self._leadership_callbacks: defaultdict[int, list[Callable[[Leadership], None]]] = defaultdict(list)
 
     async def propose(self, command: Command[ShardState, ResultT]) -> ResultT:
@@ -59,8 +62,8 @@ class PlacedMetadata:
     async def query(self, query: Query[ShardState, ResultT], *, fresh: bool = True) -> ResultT:
         if (number := query.shard(self.shard_count)) is not None:
             return await self.query_number(number, query, fresh=fresh)
-        numbers = range(self.shard_count)
-        return query.merge(await asyncio.gather(*(self.query_number(each, query, fresh=fresh) for each in numbers)))
+        queries = [self.query_number(number, query, fresh=fresh) for number in range(self.shard_count)]
+        return query.merge(await asyncio.gather(*queries))
 
     async def query_number(self, number: int, query: Query[ShardState, ResultT], *, fresh: bool = True) -> ResultT:
         local = None if fresh else self.shards.local(number)
@@ -81,11 +84,16 @@ class PlacedMetadata:
             await loading.wait()  # Concurrent requests would otherwise each read the record when it expires.
         cache = self._cache
         now_s = asyncio.get_running_loop().time()
-        if (cached := cache.get(query)) is not None and cached.expires_s > now_s:
+        cached = cache.get(query)
+        if cached is not None and cached.expires_s > now_s:
             return cached.value
-        while cache and next(iter(cache.values())).expires_s <= now_s:
+        while cache:
+            oldest = next(iter(cache.values()))
+            if oldest.expires_s > now_s:
+                break
             cache.popitem(last=False)
-        loaded = self._loading[query] = asyncio.Event()
+        loaded = asyncio.Event()
+        self._loading[query] = loaded
         try:
             value = await self.shards.query_number(number, query)
         finally:

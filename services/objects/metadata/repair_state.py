@@ -26,7 +26,10 @@ def repair_shard_for_blob(blob_id: bytes, shards: int) -> int:
 
 def blob_prefixes_to_repair(number: int, shards: int) -> range:
     """Returns the values of a blob ID's first byte for which the leader of shard `number` repairs blobs."""
-    return range(-(-FIRST_BYTES * number // shards), -(-FIRST_BYTES * (number + 1) // shards))
+    # Both bounds are rounded up, because `repair_shard_for_blob` rounds down.
+    start = (FIRST_BYTES * number + shards - 1) // shards
+    stop = (FIRST_BYTES * (number + 1) + shards - 1) // shards
+    return range(start, stop)
 
 
 class ReportDamagedBlob(Command[None], kw_only=True, tag="ReportBlob"):
@@ -54,13 +57,16 @@ class ListDamageReports(Query[list[tuple[bytes, int]]], kw_only=True, tag="ListR
         return self.number
 
     def answer(self, state: ShardState) -> Steps[list[tuple[bytes, int]]]:
-        found: list[tuple[bytes, int]] = []
-        rest: bytes | None = keys.repair_report_key(b"")
-        while rest is not None and len(found) < REPORTED_MAX:
-            rows, rest = state.engine.scan_page(rest, keys.repair_report_key(keys.ABOVE_UTF8_BYTE * (ID_BYTES + 1)))
-            found += [(key[1:], _time.decode(data)) for key, data in rows]
+        reports: list[tuple[bytes, int]] = []
+        next_key: bytes | None = keys.repair_report_key(b"")
+        end_key = keys.repair_report_key(keys.ABOVE_UTF8_BYTE * (ID_BYTES + 1))
+        while next_key is not None and len(reports) < REPORTED_MAX:
+            rows, next_key = state.engine.scan_page(next_key, end_key)
+            for key, data in rows:
+                blob_id = key[1:]
+                reports.append((blob_id, _time_decoder.decode(data)))
             yield
-        return found[:REPORTED_MAX]
+        return reports[:REPORTED_MAX]
 
 
 class DropDamageReports(Command[None], kw_only=True, tag="DropReports"):
@@ -120,12 +126,17 @@ class ScanProgress(msgspec.Struct, frozen=True, kw_only=True):
 
 def count_degraded_blobs(walks: Iterable[ScanProgress]) -> Counter[int] | None:
     """Returns the degraded blob counts of all scans, by how many more fragments they can lose; None if unknown."""
-    counted = [walk.spare for walk in walks]
-    return None if None in counted else sum(map(Counter, filter(None, counted)), Counter[int]())
+    counts_by_scan = [scan.spare for scan in walks]
+    total = Counter[int]()
+    for counts in counts_by_scan:
+        if counts is None:
+            return None
+        total += Counter(counts)
+    return total
 
 
-_walk = Decoder(ScanProgress)
-_time = Decoder(int)
+_progress_decoder = Decoder(ScanProgress)
+_time_decoder = Decoder(int)
 
 
 class SetScanProgress(Command[None], kw_only=True, tag="SetWalk"):
@@ -139,20 +150,20 @@ class SetScanProgress(Command[None], kw_only=True, tag="SetWalk"):
 
     def apply(self, state: ShardState) -> None:
         data = state.get(keys.SCAN_PROGRESS)
-        if data is None or _walk.decode(data).begun_ms <= self.walk.begun_ms:
+        if data is None or _progress_decoder.decode(data).begun_ms <= self.walk.begun_ms:
             state.put(keys.SCAN_PROGRESS, encode(self.walk))
 
 
 async def start_repair_scans(metadata: Metadata, now_ms: int, *, rebalances: bool = False) -> list[ScanProgress]:
     """Starts a new repair scan on every shard and returns the scans. Raises S3Error."""
-    wanted = [
+    scans = []
+    for previous in await metadata.query(GetScanProgress()):
         # A repair request must not cancel a rebalance in progress.
-        walk.start_next_scan(now_ms, rebalances=rebalances or (walk.rebalances and not walk.is_finished))
-        for walk in await metadata.query(GetScanProgress())
-    ]
-    for number, walk in enumerate(wanted):
-        await metadata.propose(SetScanProgress(number=number, walk=walk))
-    return wanted
+        is_rebalancing = previous.rebalances and not previous.is_finished
+        scans.append(previous.start_next_scan(now_ms, rebalances=rebalances or is_rebalancing))
+    for number, scan in enumerate(scans):
+        await metadata.propose(SetScanProgress(number=number, walk=scan))
+    return scans
 
 
 class GetScanProgress(Query[list[ScanProgress]], kw_only=True, tag="GetWalks"):
@@ -165,7 +176,7 @@ class GetScanProgress(Query[list[ScanProgress]], kw_only=True, tag="GetWalks"):
 
     def answer(self, state: ShardState) -> list[ScanProgress]:
         data = state.get(keys.SCAN_PROGRESS)
-        return [ScanProgress() if data is None else _walk.decode(data)]
+        return [ScanProgress() if data is None else _progress_decoder.decode(data)]
 
     def merge(self, answers: Sequence[list[ScanProgress]]) -> list[ScanProgress]:
-        return [walk for answer in answers for walk in answer]
+        return [scan for answer in answers for scan in answer]

@@ -69,7 +69,8 @@ class BeginUpload(Command[None], kw_only=True, tag="BeginUpload"):
         upload = self.upload
         if len(upload.id) != UPLOAD_ID_BYTES or state.get(keys.upload(upload.id)) is not None:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "The upload's id cannot be used.")
-        if upload.checksum_algorithm not in ("", *(SIZES if upload.checksum_is_composite else FULL_OBJECT)):
+        algorithms = SIZES if upload.checksum_is_composite else FULL_OBJECT
+        if upload.checksum_algorithm and upload.checksum_algorithm not in algorithms:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "The algorithm does not support this checksum type.")
         state.put(keys.upload(upload.id), encode(_UploadIndexEntry(bucket.number, upload.key)))
         state.put(keys.incomplete_upload_key(bucket.number, upload.key.encode(), upload.id), encode(upload))
@@ -90,27 +91,29 @@ class PutPart(Command[None], kw_only=True, tag="PutPart"):
             raise S3Error(ErrorCode.INVALID_ARGUMENT, f"Part numbers are from 1 to {PART_NUMBER_MAX}.")
         if not _has_valid_digests(part):
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "The part's ETag or checksum is malformed.")
-        where = keys.part(self.upload, part.number)
-        data = state.get(where)
-        before = None if data is None else decode_part(data)
-        grown = part.size - (0 if before is None else before.size)
-        if before is not None and isinstance(before.content, Blob):
-            versions.mark_garbage(state, before.content, part.modified_ms)
+        part_key = keys.part(self.upload, part.number)
+        data = state.get(part_key)
+        replaced = None if data is None else decode_part(data)
+        added_bytes = part.size - (0 if replaced is None else replaced.size)
+        if replaced is not None and isinstance(replaced.content, Blob):
+            versions.mark_garbage(state, replaced.content, part.modified_ms)
         if isinstance(part.content, Blob):
-            versions.index_blob(state, part.content, bucket, where)
-        state.put(where, encode(part))
-        state.put(keys.upload(self.upload), encode(replace(entry, bytes=entry.bytes + grown)))
-        state.add(keys.counter(bucket.number, versions.BYTES), grown)
+            versions.index_blob(state, part.content, bucket, part_key)
+        state.put(part_key, encode(part))
+        state.put(keys.upload(self.upload), encode(replace(entry, bytes=entry.bytes + added_bytes)))
+        state.add(keys.counter(bucket.number, versions.BYTES), added_bytes)
 
 
 def _has_valid_digests(part: Part) -> bool:
     """Returns whether the part's ETag and checksum are well-formed, which CompleteUpload relies on."""
     checksum = part.checksum
     try:
-        is_sound = len(bytes.fromhex(part.etag)) == MD5_BYTES
-        return is_sound and (
-            checksum is None or len(b64decode(checksum.value, validate=True)) == SIZES.get(checksum.algorithm)
-        )
+        if len(bytes.fromhex(part.etag)) != MD5_BYTES:
+            return False
+        if checksum is None:
+            return True
+        digest = b64decode(checksum.value, validate=True)
+        return len(digest) == SIZES.get(checksum.algorithm)
     except ValueError:
         return False
 
@@ -156,7 +159,7 @@ class CompleteUpload(Command[Version], kw_only=True, tag="CompleteUpload"):
         return self._complete(state, bucket, key, entry, origin)
 
     def _complete(
-        self, state: ShardState, bucket: Bucket, key: bytes, place: _UploadIndexEntry, origin: EventOrigin
+        self, state: ShardState, bucket: Bucket, key: bytes, entry: _UploadIndexEntry, origin: EventOrigin
     ) -> Steps[Version]:
         numbers = [part.number for part in self.parts]
         if not numbers:
@@ -165,11 +168,12 @@ class CompleteUpload(Command[Version], kw_only=True, tag="CompleteUpload"):
             raise S3Error(ErrorCode.INVALID_PART_ORDER)
         upload = _get_upload(state, bucket, self.upload)
         stored = yield from _read_all_parts(state, self.upload)
+        # The listed parts are removed from `stored`, so that only the unused ones remain.
         chosen = [_validate_listed_part(stored.pop(part.number, None), part) for part in self.parts]
         if any(part.size < PART_BYTES_MIN for part in chosen[:-1]):
             raise S3Error(ErrorCode.ENTITY_TOO_SMALL)
-        before = versions.get_current(state, bucket, key)
-        versions.check_condition(self.condition, before)
+        current = versions.get_current(state, bucket, key)
+        versions.check_condition(self.condition, current)
         sizes = tuple(part.size for part in chosen)
         version = replace(
             upload.template,
@@ -184,10 +188,11 @@ class CompleteUpload(Command[Version], kw_only=True, tag="CompleteUpload"):
             if isinstance(part.content, Blob):
                 versions.mark_garbage(state, part.content, self.modified_ms)
         state.delete(keys.incomplete_upload_key(bucket.number, key, self.upload))
-        state.put(keys.upload(self.upload), encode(replace(place, completed=versions.new_sequence(state, bucket))))
+        completed_entry = replace(entry, completed=versions.new_sequence(state, bucket))
+        state.put(keys.upload(self.upload), encode(completed_entry))
         state.add(keys.counter(bucket.number, versions.MARKERS_AND_UPLOADS), -1)
-        state.add(keys.counter(bucket.number, versions.BYTES), -place.bytes)
-        version = versions.add_version(state, bucket, key, version, before)
+        state.add(keys.counter(bucket.number, versions.BYTES), -entry.bytes)
+        version = versions.add_version(state, bucket, key, version, current)
         name = "ObjectCreated:CompleteMultipartUpload"
         record_event(state, bucket, name, self.key, version, origin, self.modified_ms)
         return version
@@ -195,33 +200,33 @@ class CompleteUpload(Command[Version], kw_only=True, tag="CompleteUpload"):
     def _compute_object_checksum(self, upload: Upload, parts: Sequence[Part]) -> Checksum | None:
         """Returns the object's checksum, or None if the upload has none."""
         algorithm = upload.checksum_algorithm
-        known = [
+        part_checksums = [
             (part.checksum.value, part.size)
             for part in parts
             if part.checksum is not None and part.checksum.algorithm == algorithm
         ]
-        if len(known) < len(parts):
+        if len(part_checksums) < len(parts):
             return None
-        found = combine_part_checksums(algorithm, known, is_composite=upload.checksum_is_composite)
+        computed = combine_part_checksums(algorithm, part_checksums, is_composite=upload.checksum_is_composite)
         expected = self.expected
-        if (
-            expected is not None
-            and expected.algorithm == algorithm
-            and expected.value.partition("-")[0] != found.value.partition("-")[0]
-        ):
-            raise S3Error(ErrorCode.BAD_DIGEST)
-        return found
+        if expected is not None and expected.algorithm == algorithm:
+            # The part count that follows a composite checksum is not compared.
+            expected_digest, _, _ = expected.value.partition("-")
+            computed_digest, _, _ = computed.value.partition("-")
+            if expected_digest != computed_digest:
+                raise S3Error(ErrorCode.BAD_DIGEST)
+        return computed
 
 
 def _read_all_parts(state: ShardState, upload: bytes) -> Steps[dict[int, Part]]:
-    found: dict[int, Part] = {}
+    parts: dict[int, Part] = {}
     after = 0
     while True:
-        some = _read_parts(state, upload, after, STEP_PARTS)
-        found.update((part.number, part) for part in some)
-        if len(some) < STEP_PARTS:
-            return found
-        after = some[-1].number
+        page = _read_parts(state, upload, after, STEP_PARTS)
+        parts.update((part.number, part) for part in page)
+        if len(page) < STEP_PARTS:
+            return parts
+        after = page[-1].number
         yield
 
 
@@ -230,10 +235,12 @@ def _read_parts(state: ShardState, upload: bytes, after: int, limit: int) -> lis
     return [decode_part(data) for _, (_, data) in zip(range(limit), rows, strict=False)]
 
 
-def _validate_listed_part(part: Part | None, named: CompletedPart) -> Part:
-    has_other_checksum = named.checksum and part is not None and part.checksum and part.checksum.value != named.checksum
-    if part is None or part.etag != named.etag or has_other_checksum:
-        raise S3Error(ErrorCode.INVALID_PART, PartNumber=str(named.number), ETag=named.etag)
+def _validate_listed_part(part: Part | None, listed: CompletedPart) -> Part:
+    """Returns the stored part if it matches the client's entry. Raises S3Error: InvalidPart."""
+    stored_checksum = None if part is None else part.checksum
+    has_other_checksum = listed.checksum and stored_checksum and stored_checksum.value != listed.checksum
+    if part is None or part.etag != listed.etag or has_other_checksum:
+        raise S3Error(ErrorCode.INVALID_PART, PartNumber=str(listed.number), ETag=listed.etag)
     return part
 
 
@@ -281,7 +288,10 @@ class GetCompletedUploadKey(Query[str], kw_only=True, tag="GetCompletedUploadKey
 
     def answer(self, state: ShardState) -> str:
         data = state.get(keys.upload(self.upload))
-        return entry.key if data is not None and (entry := _decode_index_entry(data)).completed else ""
+        if data is None:
+            return ""
+        entry = _decode_index_entry(data)
+        return entry.key if entry.completed else ""
 
 
 class PartsPage(msgspec.Struct, frozen=True):
@@ -302,8 +312,8 @@ class ListParts(Query[PartsPage], kw_only=True, tag="ListParts"):
     def answer(self, state: ShardState) -> PartsPage:
         upload = _get_upload(state, state.get_bucket(self.bucket), self.upload)
         limit = max(0, min(self.limit, listing.LIMIT_MAX))
-        found = _read_parts(state, self.upload, max(0, self.after), limit + 1)
-        return PartsPage(upload, found[:limit], len(found) <= limit)
+        parts = _read_parts(state, self.upload, max(0, self.after), limit + 1)
+        return PartsPage(upload, parts[:limit], is_last=len(parts) <= limit)
 
 
 class UploadsPage(msgspec.Struct, frozen=True):
@@ -331,5 +341,5 @@ class ListUploads(Query[UploadsPage], kw_only=True, tag="ListUploads"):
         rows = listing.upload_cursors(state, bucket)
         after = self.after_upload or None
         page = yield from listing.collect_page(rows, self.prefix, self.delimiter, self.after, after, self.limit)
-        found = [_decode_upload(row.data) for row in page.rows]
-        return UploadsPage(bucket, found, page.prefixes, page.next_key, page.next_place or b"")
+        uploads = [_decode_upload(row.data) for row in page.rows]
+        return UploadsPage(bucket, uploads, page.prefixes, page.next_key, page.next_place or b"")

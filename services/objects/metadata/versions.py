@@ -44,17 +44,20 @@ def get_current(state: ShardState, bucket: Bucket, key: bytes) -> Version | None
 def get_latest(state: ShardState, bucket: Bucket, key: bytes) -> Version | None:
     """Returns an object's current version or delete marker, or None if it has neither."""
     found = find(state, bucket, key, None)
-    return None if found is None else found[1]
+    if found is None:
+        return None
+    _, version = found
+    return version
 
 
 def find(state: ShardState, bucket: Bucket, key: bytes, version_id: int | None) -> tuple[bytes, Version] | None:
     """Returns (engine key, version) for `version_id`, or the latest if it is None. Returns None if not found."""
-    top = keys.current_version_key(bucket.number, key)
-    data = state.get(top)
+    current_key = keys.current_version_key(bucket.number, key)
+    data = state.get(current_key)
     if data is not None:
         version = decode_version(data)
         if version_id is None or version.id == version_id:
-            return top, version
+            return current_key, version
     if bucket.versioning is Versioning.NEVER:
         return None
     if version_id is None:
@@ -62,20 +65,25 @@ def find(state: ShardState, bucket: Bucket, key: bytes, version_id: int | None) 
     elif version_id == NULL_VERSION:
         pointer = state.get(keys.null_version_key(bucket.number, key))
     else:
+        # Any other version ID is the version's sequence number.
         pointer = keys.encode_sortable_number(version_id) if 0 < version_id <= keys.SEQUENCE_MAX else None
     if pointer is None:
         return None
-    below = keys.noncurrent_version_key(bucket.number, key, int.from_bytes(pointer, "big"))
-    data = state.get(below)
-    older = None if data is None else decode_version(data)
-    return None if older is None or version_id not in (None, older.id) else (below, older)
+    noncurrent_key = keys.noncurrent_version_key(bucket.number, key, int.from_bytes(pointer, "big"))
+    data = state.get(noncurrent_key)
+    if data is None:
+        return None
+    version = decode_version(data)
+    if version_id is not None and version.id != version_id:
+        return None
+    return noncurrent_key, version
 
 
 def find_by_sequence(state: ShardState, bucket: Bucket, key: bytes, sequence: int) -> Version:
     """Returns the version with this sequence number, as created by an upload. Raises S3Error: NoSuchUpload."""
-    top = get_current(state, bucket, key)
-    if top is not None and top.sequence == sequence:
-        return top
+    current = get_current(state, bucket, key)
+    if current is not None and current.sequence == sequence:
+        return current
     data = state.get(keys.noncurrent_version_key(bucket.number, key, sequence))
     if data is None:
         raise S3Error(ErrorCode.NO_SUCH_UPLOAD)
@@ -88,7 +96,8 @@ def load_content(state: ShardState, version: Version) -> Version:
     if type(content) is InlineData or type(content) is Parts:
         data = state.get(keys.content(version.sequence))
         if data is not None:
-            force_setattr(version, "content", InlineData(data) if type(content) is InlineData else _PARTS.decode(data))
+            loaded = InlineData(data) if type(content) is InlineData else _PARTS.decode(data)
+            force_setattr(version, "content", loaded)
     return version
 
 
@@ -102,9 +111,10 @@ def check_condition(condition: WriteCondition, version: Version | None) -> None:
         raise S3Error(ErrorCode.PRECONDITION_FAILED, Condition="If-Match")
     if condition.differs and condition.differs in ("*", version.etag):
         raise S3Error(ErrorCode.PRECONDITION_FAILED, Condition="If-None-Match")
-    if (condition.size >= 0 and condition.size != version.size) or (
-        condition.modified_ms >= 0 and condition.modified_ms // 1000 != version.modified_ms // 1000
-    ):
+    if condition.size >= 0 and condition.size != version.size:
+        raise S3Error(ErrorCode.PRECONDITION_FAILED)
+    # Modification times are compared in whole seconds.
+    if condition.modified_ms >= 0 and condition.modified_ms // 1000 != version.modified_ms // 1000:
         raise S3Error(ErrorCode.PRECONDITION_FAILED)
 
 
@@ -114,9 +124,10 @@ def add_version(state: ShardState, bucket: Bucket, key: bytes, version: Version,
     versioning = bucket.versioning
     sequence = new_sequence(state, bucket)
     version_id = sequence if versioning is Versioning.ENABLED else NULL_VERSION
-    top = keys.current_version_key(number, key)
+    current_key = keys.current_version_key(number, key)
     if before is not None:
         if before.id == version_id:
+            # Both are null versions, so the new one overwrites the old one.
             _release_version(state, bucket, before, version.modified_ms)
         else:
             state.put(keys.noncurrent_version_key(number, key, before.sequence), encode(before))
@@ -125,6 +136,7 @@ def add_version(state: ShardState, bucket: Bucket, key: bytes, version: Version,
     if versioning is Versioning.SUSPENDED and (before is None or before.id != NULL_VERSION):
         _remove_noncurrent_null_version(state, bucket, key, version.modified_ms)
     content = version.content
+    # Inline data and part lists have their own record, which `load_content` reads.
     if type(content) is InlineData and content.data:
         state.put(keys.content(sequence), content.data)
         content = InlineData(b"")
@@ -135,53 +147,56 @@ def add_version(state: ShardState, bucket: Bucket, key: bytes, version: Version,
         index_blob(state, content, bucket, keys.noncurrent_version_key(number, key, sequence))
     version = replace(version, id=version_id, sequence=sequence, content=content)
     if content is not None:
-        state.put(top, encode(version))
+        state.put(current_key, encode(version))
         if before is None and versioning is not Versioning.NEVER:
             state.delete(keys.latest_delete_marker_key(number, key))
         state.add(keys.counter(number, VERSIONS), 1)
         state.add(keys.counter(number, BYTES), version.size)
         return version
+    # A delete marker is stored with the noncurrent versions.
     state.put(keys.noncurrent_version_key(number, key, sequence), encode(version))
     state.put(keys.latest_delete_marker_key(number, key), keys.encode_sortable_number(sequence))
     state.add(keys.counter(number, MARKERS_AND_UPLOADS), 1)
     if before is not None:
-        state.delete(top)
+        state.delete(current_key)
     if version_id == NULL_VERSION:
         state.put(keys.null_version_key(number, key), keys.encode_sortable_number(sequence))
     return version
 
 
 def _remove_noncurrent_null_version(state: ShardState, bucket: Bucket, key: bytes, now_ms: int) -> None:
-    pointer = keys.null_version_key(bucket.number, key)
-    place = state.get(pointer)
-    if place is None:
+    pointer_key = keys.null_version_key(bucket.number, key)
+    sequence = state.get(pointer_key)
+    if sequence is None:
         return
-    older = keys.noncurrent_version_key(bucket.number, key, int.from_bytes(place, "big"))
-    data = state.get(older)
+    noncurrent_key = keys.noncurrent_version_key(bucket.number, key, int.from_bytes(sequence, "big"))
+    data = state.get(noncurrent_key)
     if data is not None:
         _release_version(state, bucket, decode_version(data), now_ms)
-        state.delete(older)
-    state.delete(pointer)
+        state.delete(noncurrent_key)
+    state.delete(pointer_key)
 
 
 def remove(state: ShardState, bucket: Bucket, key: bytes, place: bytes, version: Version, now_ms: int) -> None:
-    """Permanently deletes a version or delete marker. The next older version may become current."""
+    """Permanently deletes the version or delete marker at engine key `place`. An older one may become current."""
     number = bucket.number
-    top = keys.current_version_key(bucket.number, key)
-    pointer = keys.latest_delete_marker_key(number, key)
-    is_latest = place == top or state.get(pointer) == keys.encode_sortable_number(version.sequence)
-    risen = _next_older_version(state, bucket, key, version.sequence) if is_latest else None
+    current_key = keys.current_version_key(bucket.number, key)
+    marker_pointer_key = keys.latest_delete_marker_key(number, key)
+    is_current = place == current_key
+    is_latest = is_current or state.get(marker_pointer_key) == keys.encode_sortable_number(version.sequence)
+    new_latest = _next_older_version(state, bucket, key, version.sequence) if is_latest else None
     state.delete(place)
-    if place != top and version.id == NULL_VERSION:
+    if not is_current and version.id == NULL_VERSION:
         state.delete(keys.null_version_key(number, key))
-    if risen is not None and risen.content is None:
-        state.put(pointer, keys.encode_sortable_number(risen.sequence))
-    elif is_latest and place != top:
-        state.delete(pointer)
-    if risen is not None and risen.content is not None:
-        state.put(top, encode(risen))
-        state.delete(keys.noncurrent_version_key(number, key, risen.sequence))
-        if risen.id == NULL_VERSION:
+    if new_latest is not None and new_latest.content is None:
+        # The new latest version is a delete marker, so it stays with the noncurrent versions.
+        state.put(marker_pointer_key, keys.encode_sortable_number(new_latest.sequence))
+    elif is_latest and not is_current:
+        state.delete(marker_pointer_key)
+    if new_latest is not None and new_latest.content is not None:
+        state.put(current_key, encode(new_latest))
+        state.delete(keys.noncurrent_version_key(number, key, new_latest.sequence))
+        if new_latest.id == NULL_VERSION:
             state.delete(keys.null_version_key(number, key))
     _release_version(state, bucket, version, now_ms)
 
@@ -191,6 +206,7 @@ def _next_older_version(state: ShardState, bucket: Bucket, key: bytes, sequence:
     if bucket.versioning is Versioning.NEVER:
         return None
     begin = keys.noncurrent_version_key(bucket.number, key, sequence) + b"\0"
+    # Nine such bytes sort after every inverted sequence number, which has eight.
     end = keys.noncurrent_version_key(bucket.number, key) + keys.ABOVE_UTF8_BYTE * 9
     return next((decode_version(data) for _, data in state.scan(begin, end)), None)
 
@@ -220,12 +236,13 @@ def index_blob(state: ShardState, blob: Blob, bucket: Bucket, place: bytes) -> N
 def replace_content(state: ShardState, place: bytes, content: Blob) -> bool:
     """Replaces the blob of the version with noncurrent metadata key `place`. Returns False if it is absent."""
     key, sequence = keys.split_noncurrent_key(place)
-    top = keys.current_version_key(int.from_bytes(place[1 : keys.KEY_OFFSET], "big"), key)
-    for where in (top, place):
-        data = state.get(where)
+    bucket_number = int.from_bytes(place[1 : keys.KEY_OFFSET], "big")
+    current_key = keys.current_version_key(bucket_number, key)
+    for engine_key in (current_key, place):
+        data = state.get(engine_key)
         version = None if data is None else decode_version(data)
         if version is not None and version.sequence == keys.decode_inverted_sequence(sequence):
-            state.put(where, encode(replace(version, content=content)))
+            state.put(engine_key, encode(replace(version, content=content)))
             return True
     return False
 
@@ -240,16 +257,15 @@ def mark_garbage(state: ShardState, content: Blob | Parts, now_ms: int) -> None:
 
 def mark_moved_fragments_garbage(state: ShardState, old: Blob, new: Blob, now_ms: int) -> None:
     """Marks the fragments on a blob's former drives for garbage collection."""
-    left = replace(old, drives=tuple(drive for drive in old.drives if drive not in new.drives))
-    state.put(keys.garbage(now_ms, old.id + keys.FORMER_DRIVES_SUFFIX), encode(left))
+    former_drives = tuple(drive for drive in old.drives if drive not in new.drives)
+    garbage = replace(old, drives=former_drives)
+    state.put(keys.garbage(now_ms, old.id + keys.FORMER_DRIVES_SUFFIX), encode(garbage))
 
 
 def check_version_deletable(version: Version, now_ms: int, *, bypasses_governance: bool) -> None:
     """Raises S3Error (AccessDenied) if a legal hold or a retention period protects the object version."""
     retention = version.retention
-    if version.legal_hold or (
-        retention is not None
-        and retention.until_ms > now_ms
-        and not (retention.mode == "GOVERNANCE" and bypasses_governance)
-    ):
+    is_retained = retention is not None and retention.until_ms > now_ms
+    is_bypassed = retention is not None and retention.mode == "GOVERNANCE" and bypasses_governance
+    if version.legal_hold or (is_retained and not is_bypassed):
         raise S3Error(ErrorCode.ACCESS_DENIED, "The object is locked.")

@@ -33,7 +33,7 @@ _EVENTS = {
     *(f"s3:{group}:{name}" for group, names in _EVENT_TYPES.items() for name in ("*", *names)),
     "s3:ObjectAcl:Put", "s3:ReducedRedundancyLostObject", "s3:LifecycleTransition", "s3:IntelligentTiering",
 }  # fmt: skip
-_ARN = re.compile(r"arn:[a-z-]{1,20}:(sqs|sns):[a-z0-9-]{0,40}:[0-9]{0,12}:([^:]{1,249})")
+_ARN = re.compile(r"arn:[a-z-]{1,20}:(?P<service>sqs|sns):[a-z0-9-]{0,40}:[0-9]{0,12}:(?P<name>[^:]{1,249})")
 _DESTINATION_ELEMENTS = {"QueueConfiguration": "Queue", "TopicConfiguration": "Topic"}
 
 
@@ -58,11 +58,11 @@ class Rule(Struct, frozen=True, omit_defaults=True):
 
     def overlaps(self, other: "Rule") -> bool:
         """Returns whether one event can match both rules."""
-        return (
-            (self.prefix.startswith(other.prefix) or other.prefix.startswith(self.prefix))
-            and (self.suffix.endswith(other.suffix) or other.suffix.endswith(self.suffix))
-            and (any(map(self._selects, other.events)) or any(map(other._selects, self.events)))
-        )
+        prefixes_overlap = self.prefix.startswith(other.prefix) or other.prefix.startswith(self.prefix)
+        suffixes_overlap = self.suffix.endswith(other.suffix) or other.suffix.endswith(self.suffix)
+        if not prefixes_overlap or not suffixes_overlap:
+            return False
+        return any(map(self._selects, other.events)) or any(map(other._selects, self.events))
 
     def _selects(self, event: str) -> bool:
         return event in self.events or f"{event.rpartition(':')[0]}:*" in self.events
@@ -94,7 +94,7 @@ def _parse_rule(element: Element, new_id: Callable[[], str]) -> Rule:
         raise malformed_xml_error()
     field = _DESTINATION_ELEMENTS[element.name]
     destination = element.child_text(field)
-    events = tuple(dict.fromkeys(each.text.strip() for each in element.find_all("Event")))
+    events = tuple(dict.fromkeys(child.text.strip() for child in element.find_all("Event")))
     if not destination or not events:
         raise malformed_xml_error()
     for event in events:
@@ -112,16 +112,19 @@ def _parse_rule(element: Element, new_id: Callable[[], str]) -> Rule:
 
 def _parse_filters(element: Element) -> dict[str, str]:
     filters: dict[str, str] = {}
-    key_filters = (key for each in element.find_all("Filter") for key in each.find_all("S3Key"))
-    for rule in (rule for key in key_filters for rule in key.find_all("FilterRule")):
-        sent = rule.child_text("Name")
+    rules: list[Element] = []
+    for filter_element in element.find_all("Filter"):
+        for key_filter in filter_element.find_all("S3Key"):
+            rules.extend(key_filter.find_all("FilterRule"))
+    for rule in rules:
+        raw_name = rule.child_text("Name")
         value = rule.find("Value")
-        if sent is None or value is None:
+        if raw_name is None or value is None:
             raise malformed_xml_error()
-        name = sent.capitalize()
+        name = raw_name.capitalize()
         if name not in ("Prefix", "Suffix"):
             message = "filter rule name must be either prefix or suffix"
-            raise _invalid(message, ArgumentName="FilterRule.Name", ArgumentValue=sent)
+            raise _invalid(message, ArgumentName="FilterRule.Name", ArgumentValue=raw_name)
         if name in filters:
             raise _invalid(f"Cannot specify more than one {name.lower()} rule in a filter.")
         filters[name] = value.text
@@ -133,14 +136,14 @@ def _parse_target(field: str, destination: str) -> Target:
     target: Target
     if destination.startswith(("http://", "https://")):
         target = HttpTarget(destination, headers=(("Content-Type", "application/json"),))
-    elif arn is None or (field, arn[1]) not in (("Queue", "sqs"), ("Topic", "sns")):
+    elif arn is None or (field, arn["service"]) not in (("Queue", "sqs"), ("Topic", "sns")):
         raise _invalid("The ARN could not be parsed", ArgumentName=field, ArgumentValue=destination)
     elif field == "Topic":
-        target = TopicTarget(arn[2])
-    elif arn[2].endswith(".fifo"):
+        target = TopicTarget(arn["name"])
+    elif arn["name"].endswith(".fifo"):
         raise _invalid("FIFO SQS queues are not supported.", ArgumentName=field, ArgumentValue=destination)
     else:
-        target = QueueTarget(arn[2])
+        target = QueueTarget(arn["name"])
     try:
         target.validate()
     except ValueError as error:

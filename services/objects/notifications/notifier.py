@@ -36,6 +36,7 @@ BATCH_EVENTS = 32
 DISCARD_BATCH_EVENTS = 1000
 ATTEMPT_S_MAX = 10.0
 BACKOFF = Backoff(base_delay_s=0.2, delay_s_max=30.0)
+BACKOFF_DOUBLINGS_MAX = 16
 SCAN_PAUSE_S = 0.02
 """The minimum time between two searches for new backlogs."""
 REMOVED_TARGET_AGE_S_MAX = 3600
@@ -92,7 +93,7 @@ class Notifier(Collector):
         A pass continues after failed events, so that events which the target always rejects do not block the others.
         """
         failures = 0
-        start = 0
+        start = 0  # The sequence number at which the pass continues, or 0 to begin a pass at the oldest event.
         is_target_missing = False
         region = self._region
         while True:
@@ -101,14 +102,16 @@ class Notifier(Collector):
                     start = 0
                     continue
                 events = await self._read(backlog, BATCH_EVENTS, start)
-                if not (events or start):
+                if not events and not start:
                     return
                 region = await self._find_region(backlog.bucket, region)
                 errors = await self._deliver_batch(backlog, events, region, is_oldest=not start)
-                is_target_missing = any(each.is_target_missing for each in errors)
-                has_skipped = bool(start or errors)
-                start = events[-1].sequence + 1 if has_skipped and len(events) == BATCH_EVENTS else 0
-                if len(errors) < len(events):
+                is_target_missing = any(failure.is_target_missing for failure in errors)
+                has_skipped_events = bool(start or errors)
+                may_have_more = len(events) == BATCH_EVENTS
+                start = events[-1].sequence + 1 if has_skipped_events and may_have_more else 0
+                has_delivered_any = len(errors) < len(events)
+                if has_delivered_any:
                     failures = 0
                     if start or not errors:
                         continue
@@ -120,7 +123,7 @@ class Notifier(Collector):
                 error = str(unavailable)
             fields = {"bucket": backlog.bucket, "target": repr(backlog.target), "error": error}
             _log.warning("cannot deliver bucket events; retrying", extra=fields)
-            await asyncio.sleep(BACKOFF.delay_s(min(failures, 16), self._runtime.random))
+            await asyncio.sleep(BACKOFF.delay_s(min(failures, BACKOFF_DOUBLINGS_MAX), self._runtime.random))
             failures += 1
 
     async def _find_region(self, bucket: str, last_known: str) -> str:
@@ -136,7 +139,11 @@ class Notifier(Collector):
         query = ReadEvents(bucket=backlog.bucket, backlog_id=backlog.id, limit=limit, start=start)
         current, events = await self._metadata.query(query, fresh=False)
         if current is not None and events:
-            self._active[backlog.id] = current, self._active[backlog.id][1] if start else events[0].origin.time_ms
+            if start:  # An older event is still pending.
+                _, oldest_ms = self._active[backlog.id]
+            else:
+                oldest_ms = events[0].origin.time_ms
+            self._active[backlog.id] = current, oldest_ms
         return events
 
     async def _deliver_batch(
@@ -144,8 +151,8 @@ class Notifier(Collector):
     ) -> list[DeliveryFailed]:
         """Sends events and removes those that the target accepted. Returns the errors of the others."""
         errors = await asyncio.gather(*(self._send(backlog, event, region) for event in events))
-        kept = [event for event, error in zip(events, errors, strict=True) if error]
-        await self._remove(backlog, events, kept, is_oldest=is_oldest)
+        failed = [event for event, error in zip(events, errors, strict=True) if error]
+        await self._remove(backlog, events, failed, is_oldest=is_oldest)
         return [error for error in errors if error]
 
     async def _send(self, backlog: Backlog, event: Event, region: str) -> DeliveryFailed | None:
@@ -168,19 +175,21 @@ class Notifier(Collector):
         return None
 
     async def _remove(
-        self, backlog: Backlog, events: Sequence[Event], kept: Sequence[Event], *, is_oldest: bool
+        self, backlog: Backlog, events: Sequence[Event], failed: Sequence[Event], *, is_oldest: bool
     ) -> None:
-        """Removes consecutive `events` except for `kept`. `is_oldest` means that no pending event precedes them."""
-        if sequences := [event.sequence for event in events if event not in kept]:
-            if not is_oldest:
-                first = 0
-            elif kept:
-                first = kept[0].sequence
-            else:
-                first = sequences[-1] + 1
-            await self._metadata.propose(
-                RemoveEvents(bucket=backlog.bucket, backlog_id=backlog.id, sequences=sequences, first_sequence=first)
-            )
+        """Removes consecutive `events` except for `failed`. `is_oldest` means that no pending event precedes them."""
+        sequences = [event.sequence for event in events if event not in failed]
+        if not sequences:
+            return
+        if not is_oldest:
+            first = 0  # The backlog keeps its lower bound.
+        elif failed:
+            first = failed[0].sequence
+        else:
+            first = sequences[-1] + 1
+        await self._metadata.propose(
+            RemoveEvents(bucket=backlog.bucket, backlog_id=backlog.id, sequences=sequences, first_sequence=first)
+        )
 
     async def _discard_if_bucket_deleted(self, backlog: Backlog) -> bool:
         """Discards the events of a deleted bucket, also if its name is in use again. Returns whether there were any.

@@ -24,12 +24,11 @@ async def verify(admin: "AdminAsyncStub", *, as_json: bool) -> int:
             continue
         findings += 1
         show_status("")
-        print(
-            json.dumps(_message_to_dict(response.finding))
-            if as_json
-            else escape_unprintable(_describe_finding(response.finding)),
-            flush=True,
-        )
+        if as_json:
+            line = json.dumps(_message_to_dict(response.finding))
+        else:
+            line = escape_unprintable(_describe_finding(response.finding))
+        print(line, flush=True)
     show_status("")
     if not as_json:
         print(f"{findings} findings." if findings else "The drives match the metadata.")
@@ -60,37 +59,32 @@ async def drives(admin: "AdminAsyncStub", *, as_json: bool, states: list[str]) -
         print(json.dumps([_message_to_dict(drive) for drive in response.drives]))
         return 0
     print(format_table(DRIVE_HEADS, drive_rows(response), sys.stdout))
-    if danger := format_degraded_objects(response):
-        print(danger)
+    if warning := format_degraded_objects(response):
+        print(warning)
     return 0
 
 
-def drive_rows(told: pb.DrivesResponse) -> list[tuple[str, ...]]:
+def drive_rows(response: pb.DrivesResponse) -> list[tuple[str, ...]]:
     """Returns the rows of the table that `orrery objects drives` prints."""
-    return [
-        (
-            str(drive.number),
-            drive.node,
-            "away"
-            if drive.state != pb.DriveState.GONE and not drive.reachable
-            else pb.DriveState.Name(drive.state).lower(),
-            *(_format_drive_usage(drive) if drive.reachable else "---"),
-            "?" if told.counting else str(drive.lacking),
-            drive.directory or "?",
-        )
-        for drive in told.drives
-    ]
+    rows: list[tuple[str, ...]] = []
+    for drive in response.drives:
+        is_away = drive.state != pb.DriveState.GONE and not drive.reachable
+        state = "away" if is_away else pb.DriveState.Name(drive.state).lower()
+        used, free, shards = _format_drive_usage(drive) if drive.reachable else ("-", "-", "-")
+        to_repair = "?" if response.counting else str(drive.lacking)
+        rows.append((str(drive.number), drive.node, state, used, free, shards, to_repair, drive.directory or "?"))
+    return rows
 
 
-def format_degraded_objects(told: pb.DrivesResponse) -> str:
+def format_degraded_objects(response: pb.DrivesResponse) -> str:
     """Returns a message that counts the objects with missing shards, or an empty string if there are none."""
-    if told.counting:
+    if response.counting:
         return "Degraded objects are still being counted."
-    if not told.endangered:
+    if not response.endangered:
         return ""
     return (
-        f"{told.endangered} objects or parts of them lack shards: {told.last_chance} would be lost with one more"
-        f" drive, {told.unreadable} cannot be read now."
+        f"{response.endangered} objects or parts of them lack shards: {response.last_chance} would be lost"
+        f" with one more drive, {response.unreadable} cannot be read now."
     )
 
 

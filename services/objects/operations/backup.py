@@ -34,8 +34,8 @@ from services.objects.records import Blob, BlobIndexEntry, Drive, DriveState
 
 ATTEMPTS_MAX = 5
 DATA_BYTES_MAX = 128 << 20
-_known = Decoder(BlobIndexEntry)
-_drive = Decoder(Drive)
+_index_entry_decoder = Decoder(BlobIndexEntry)
+_drive_decoder = Decoder(Drive)
 
 
 class ObjectsBackup(ServiceBackup):
@@ -52,16 +52,18 @@ class ObjectsBackup(ServiceBackup):
         for _ in range(ATTEMPTS_MAX):
             backup.begin_service()
             records = await self._back_up_metadata(source, backup, scratch)
-            states = [
-                (await self.read_group_snapshot(backup, group, record, scratch))[1] for group, record in records.items()
-            ]
+            states = []
+            for group, record in records.items():
+                _, state = await self.read_group_snapshot(backup, group, record, scratch)
+                states.append(state)
             drives = DriveSet()
             channels = list[BulkChannel]()
             for drive in await _read_drives(states):
                 address = next((member.address for member in source.members if member.node == drive.node), None)
                 if address is not None:
-                    channels.append(BulkChannel(address, net=source.net, random=source.random))
-                    drives.put(drive, RemoteDrive(channels[-1], drive.number, scratch))
+                    channel = BulkChannel(address, net=source.net, random=source.random)
+                    channels.append(channel)
+                    drives.put(drive, RemoteDrive(channel, drive.number, scratch))
             data = BlobStore(drives, source.random, ResponseBudget(DATA_BYTES_MAX), lambda blob, drive: None)
             try:
                 async for blobs in _live_blobs(states):
@@ -88,7 +90,8 @@ class ObjectsBackup(ServiceBackup):
 
         # The first shard is read last, because it has the drives and the users to which the others refer.
         groups = sorted(await source.list_groups(), reverse=True)
-        return dict(sorted({group: await self.back_up_group(source, group, store) for group in groups}.items()))
+        records = {group: await self.back_up_group(source, group, store) for group in groups}
+        return dict(sorted(records.items()))
 
     async def find_object_etag(self, source: PeerClient, bucket: str, key: str) -> str | None:
         channels = [member.channel for member in source.members]
@@ -105,7 +108,7 @@ class ObjectsBackup(ServiceBackup):
         self, backup: BackupReader, members: Sequence[RestoredMember], seeds: Sequence[BootstrapState]
     ) -> None:
         states = [seed.state for seed in seeds if seed.state is not None]
-        numbers = defaultdict[str, int](int)
+        drive_counts = defaultdict[str, int](int)
         drives = DriveSet()
         opened = []
         runtimes = {
@@ -117,34 +120,37 @@ class ObjectsBackup(ServiceBackup):
             if node not in runtimes:
                 continue
             runtime, cluster = runtimes[node]
-            directory = f"drives/{numbers[node]}"
-            numbers[node] += 1
+            directory = f"drives/{drive_counts[node]}"
+            drive_counts[node] += 1
             await runtime.disk.make_directory(directory)
             await write_drive_label(runtime.disk, directory, drive.id, drive.capacity_bytes, cluster)
-            opened.append((await open_drive(runtime, directory, cluster)).drive)
-            drives.put(drive, opened[-1], is_local=True)
+            local_drive = (await open_drive(runtime, directory, cluster)).drive
+            opened.append(local_drive)
+            drives.put(drive, local_drive, is_local=True)
         if not opened:  # The backup has fewer drives than there are members.
             return
         # A member that is restored alone cannot count the fragments on the others, so it must store all of its own.
-        own = frozenset(drive.number for drive in drives.drive_records if len(runtimes) < len(members))
+        required_drives = frozenset[int]()
+        if len(runtimes) < len(members):
+            required_drives = frozenset(drive.number for drive in drives.drive_records)
         stripes = StripeIo(drives, lambda blob, drive: None)
         try:
             async for blobs in _live_blobs(states):
-                await run_concurrently(_restore_blob(stripes, backup, blob, own) for blob in blobs)
+                await run_concurrently(_restore_blob(stripes, backup, blob, required_drives) for blob in blobs)
         finally:
-            for each in opened:
-                await each.close()
+            for local_drive in opened:
+                await local_drive.close()
 
 
 def assign_drives_to_nodes(drives: Iterable[Drive], nodes: Sequence[str]) -> list[tuple[Drive, str]]:
     """Assigns each drive to its old node, or, if the new cluster lacks that node, to the one with fewest drives."""
-    there = [drive for drive in drives if drive.state is not DriveState.GONE]
-    found = [(drive, drive.node) for drive in there if drive.node in nodes]
-    for drive in there:
+    live_drives = [drive for drive in drives if drive.state is not DriveState.GONE]
+    assignments = [(drive, drive.node) for drive in live_drives if drive.node in nodes]
+    for drive in live_drives:
         if drive.node not in nodes:
-            taken = Counter(node for _, node in found)
-            found.append((drive, min(nodes, key=taken.__getitem__)))
-    return found
+            drive_counts = Counter(node for _, node in assignments)
+            assignments.append((drive, min(nodes, key=drive_counts.__getitem__)))
+    return assignments
 
 
 async def _values_with_prefix(states: Sequence[StateChunks], prefix: bytes) -> AsyncIterator[list[bytes]]:
@@ -155,7 +161,7 @@ async def _values_with_prefix(states: Sequence[StateChunks], prefix: bytes) -> A
 
 async def _read_drives(states: Sequence[StateChunks]) -> list[Drive]:
     return [
-        _drive.decode(value)
+        _drive_decoder.decode(value)
         async for values in _values_with_prefix(states, keys.cluster_record_key(DRIVES))
         for value in values
     ]
@@ -164,7 +170,7 @@ async def _read_drives(states: Sequence[StateChunks]) -> list[Drive]:
 async def _live_blobs(states: Sequence[StateChunks]) -> AsyncIterator[list[Blob]]:
     """Yields batches of the blobs that are not garbage."""
     async for values in _values_with_prefix(states, keys.blob(b"")):
-        yield [known.blob for known in map(_known.decode, values) if known.place]
+        yield [entry.blob for entry in map(_index_entry_decoder.decode, values) if entry.place]
 
 
 def _blob_file_name(blob: Blob) -> str:
@@ -177,24 +183,29 @@ async def _back_up_blob(data: BlobStore, backup: BackupWriter, blob: Blob) -> No
         await backup.add_file(_blob_file_name(blob), (bytes(chunk) async for chunk in data.read(blob, 0, blob.size)))
 
 
-async def _restore_blob(stripes: StripeIo, backup: BackupReader, blob: Blob, own: frozenset[int]) -> None:
-    """Writes a blob's fragments to the drives that the metadata names, or only to the `own` drives if any are given.
+async def _restore_blob(stripes: StripeIo, backup: BackupReader, blob: Blob, required_drives: frozenset[int]) -> None:
+    """Writes a blob's fragments to the drives that the metadata names, or only to `required_drives` if any are given.
 
     The running cluster rebuilds the fragments of drives that no longer exist.
     """
-    if own and own.isdisjoint(blob.drives):
+    if required_drives and required_drives.isdisjoint(blob.drives):
         return
-    waiting = bytearray()
+    parity_shards = len(blob.drives) - blob.data_shards
+    unwritten = bytearray()
     stripe = 0
     async for chunk in backup.read(_blob_file_name(blob)):
-        waiting += chunk
-        while len(waiting) >= min(blob.stripe_bytes, blob.size - stripe * blob.stripe_bytes) > 0:
-            length = min(blob.stripe_bytes, blob.size - stripe * blob.stripe_bytes)
-            buffer = waiting[:length]
-            del waiting[:length]
+        unwritten += chunk
+        while True:
+            remaining_bytes = blob.size - stripe * blob.stripe_bytes
+            length = min(blob.stripe_bytes, remaining_bytes)
+            if length <= 0 or len(unwritten) < length:
+                break
+            buffer = unwritten[:length]
+            del unwritten[:length]
             buffer += bytes(stripe_buffer_size(blob.data_shards, len(blob.drives), length) - length)
-            lacking = await stripes.write(blob, stripe, buffer, length)
-            if lacking & own or (not own and len(lacking) > len(blob.drives) - blob.data_shards):
+            failed_drives = await stripes.write(blob, stripe, buffer, length)
+            is_unreadable = not required_drives and len(failed_drives) > parity_shards
+            if failed_drives & required_drives or is_unreadable:
                 raise OperatorError("cannot write the objects' data: the disks are too slow or full")
             stripe += 1
 

@@ -44,13 +44,17 @@ class BucketsView(View):
 
 
 async def _list_buckets(s3: S3Client, asked: ViewQuery) -> RowPage:
-    found = (await s3("GET")).document("ListAllMyBucketsResult").find("Buckets")
-    buckets = [
-        Row(name, ("", _format_time(each.child_text("CreationDate"))), f"{name}/")
-        for each in (found.find_all("Bucket") if found is not None else ())
-        if (name := each.child_text("Name") or "").startswith(asked.prefix)
-    ]
-    return RowPage(buckets)
+    reply = await s3("GET")
+    buckets = reply.document("ListAllMyBucketsResult").find("Buckets")
+    if buckets is None:
+        return RowPage([])
+    rows = []
+    for bucket in buckets.find_all("Bucket"):
+        name = bucket.child_text("Name") or ""
+        if name.startswith(asked.prefix):
+            created = _format_time(bucket.child_text("CreationDate"))
+            rows.append(Row(name, ("", created), f"{name}/"))
+    return RowPage(rows)
 
 
 async def _list_folder(s3: S3Client, asked: ViewQuery) -> RowPage:
@@ -60,15 +64,15 @@ async def _list_folder(s3: S3Client, asked: ViewQuery) -> RowPage:
     if asked.start:
         query["continuation-token"] = asked.start
     page = (await s3("GET", bucket, query=query)).document("ListBucketResult")
-    above = asked.folder.removesuffix("/").rpartition("/")[0]
-    rows = [Row("..", ("", ""), f"{above}/" if above else "")]
-    for each in page.find_all("CommonPrefixes"):
-        name = unquote_plus(each.child_text("Prefix") or "")
+    parent = asked.folder.removesuffix("/").rpartition("/")[0]
+    rows = [Row("..", ("", ""), f"{parent}/" if parent else "")]
+    for element in page.find_all("CommonPrefixes"):
+        name = unquote_plus(element.child_text("Prefix") or "")
         rows.append(Row(name.removeprefix(folder), ("", ""), f"{bucket}/{name}"))
-    for each in page.find_all("Contents"):
-        name = unquote_plus(each.child_text("Key") or "")
-        size = format_size(int(each.child_text("Size") or 0))
-        rows.append(Row(name.removeprefix(folder), (size, _format_time(each.child_text("LastModified")))))
+    for element in page.find_all("Contents"):
+        name = unquote_plus(element.child_text("Key") or "")
+        size = format_size(int(element.child_text("Size") or 0))
+        rows.append(Row(name.removeprefix(folder), (size, _format_time(element.child_text("LastModified")))))
     return RowPage(rows, page.child_text("NextContinuationToken") or "", asked.folder)
 
 
@@ -88,7 +92,7 @@ class DrivesView(View):
 
     async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
         net = create_client_net(client_certificate(api.directory.require_state().certificates) or ())
-        why = "no object store process is running"
+        reason = "no object store process is running"
         for node in api.live_nodes():
             # The port requires authentication with the cluster key.
             channel = create_channel(
@@ -99,15 +103,17 @@ class DrivesView(View):
             try:
                 response = await AdminStub(channel).Drives(DrivesRequest(), timeout=RPC_TIMEOUT_S)
             except grpc.aio.AioRpcError as error:
-                why = f"{node.name}: {error.details()}"
+                reason = f"{node.name}: {error.details()}"
                 continue
             finally:
                 await channel.close()
-            rows = [Row(number, (*cells, lacking)) for number, *cells, _, lacking, _ in drive_rows(response)]
-            return RowPage(
-                [row for row in rows if row.name.startswith(asked.prefix)], note=format_degraded_objects(response)
-            )
-        raise HttpError(503, why)
+            rows = [
+                Row(number, (node_name, state, used, free, to_repair))
+                for number, node_name, state, used, free, _shards, to_repair, _directory in drive_rows(response)
+                if number.startswith(asked.prefix)
+            ]
+            return RowPage(rows, note=format_degraded_objects(response))
+        raise HttpError(503, reason)
 
 
 VIEWS = (DrivesView(), BucketsView())

@@ -16,7 +16,7 @@ from services.objects.drives.interface import DriveUnavailable, FragmentDrive, F
 from services.objects.errors import S3Error
 from services.objects.metadata.blob_index import LISTED_MAX, FindBlobs, ListBlobs
 from services.objects.metadata.interface import Metadata
-from services.objects.metadata.repair_state import GetScanProgress
+from services.objects.metadata.repair_state import FIRST_BYTES, ID_BYTES, GetScanProgress
 from services.objects.records import Blob, BlobIndexEntry, DriveState
 
 ORPHAN_AGE_MS = 24 * 3600 * 1000
@@ -47,34 +47,37 @@ class ComparisonResult:
 
 def next_prefix_batch_size(span: int, found: ComparisonResult) -> int:
     """Returns how many one-byte blob ID prefixes to compare next: as many as fit in memory."""
-    return max(1, span // 2) if len(found.blobs) > BLOBS_PER_STEP else min(2 * span, 256)
+    if len(found.blobs) > BLOBS_PER_STEP:
+        return max(1, span // 2)
+    return min(2 * span, FIRST_BYTES)
 
 
 async def compare_metadata_with_drives(
     metadata: Metadata, drives: DriveSet, first_bytes: range, now_ms: int
 ) -> ComparisonResult:
     """Compares metadata with drive contents for blobs whose first ID byte is in `first_bytes`. Raises S3Error."""
-    found = ComparisonResult()
-    digests: defaultdict[int, list[int]] = defaultdict(lambda: [0] * 256)
+    result = ComparisonResult()
+    digests: defaultdict[int, list[int]] = defaultdict(lambda: [0] * FIRST_BYTES)
     """Expected digests by drive and first byte."""
     expected: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
     """Expected number of stripes, by drive and blob ID."""
-    async for known in _list_blobs(metadata, first_bytes):
-        if known.place:
-            found.blobs.append(known)
+    async for entry in _list_blobs(metadata, first_bytes):
+        if entry.place:
+            result.blobs.append(entry)
         digest = 0
-        blob_id = known.blob.id
-        names = layout.fragment_names(known.blob)
+        blob_id = entry.blob.id
+        names = layout.fragment_names(entry.blob)
         first = blob_id[0]
         stripes = len(names)
         for name in names:
             digest ^= name_hash(name)
-        for number in known.blob.drives:
+        for number in entry.blob.drives:
             digests[number][first] ^= digest
             expected[number][blob_id] = stripes
     suspects: set[bytes] = set()
     unexpected = _UnexpectedFragments()
-    for number in [record.number for record in drives.drive_records if record.state is not DriveState.GONE]:
+    live_drives = [record.number for record in drives.drive_records if record.state is not DriveState.GONE]
+    for number in live_drives:
         try:
             drive = drives.get_drive(number)
             actual = struct.unpack(">256Q", await drive.digests())
@@ -82,12 +85,14 @@ async def compare_metadata_with_drives(
                 suspects |= await _compare_drive(number, drive, differing, expected[number], unexpected)
         except DriveUnavailable as error:
             drives.record_failure(number, error)
-            found.unreachable.append(number)
-    for known in found.blobs:
-        if known.blob.id in suspects and (lacking := (await count_missing_fragments(drives, known.blob))[0]):
-            found.lacking[known.blob.id] = lacking
-    found.orphans, found.abandoned = await unexpected.classify(metadata, now_ms - ORPHAN_AGE_MS)
-    return found
+            result.unreachable.append(number)
+    for entry in result.blobs:
+        if entry.blob.id in suspects:
+            lacking, _ = await count_missing_fragments(drives, entry.blob)
+            if lacking:
+                result.lacking[entry.blob.id] = lacking
+    result.orphans, result.abandoned = await unexpected.classify(metadata, now_ms - ORPHAN_AGE_MS)
+    return result
 
 
 class _UnexpectedFragments:
@@ -97,6 +102,7 @@ class _UnexpectedFragments:
         self.newest_ms: dict[bytes, int] = {}
         """The time at which each blob's newest fragment was stored, on any drive."""
         self.names: defaultdict[int, list[FragmentName]] = defaultdict(list)
+        """The unexpected fragments, by drive."""
 
     async def classify(
         self, metadata: Metadata, before_ms: int
@@ -104,21 +110,27 @@ class _UnexpectedFragments:
         """Returns the orphaned fragments and those of abandoned moves, each by drive, for blobs last written before
         `before_ms`. The metadata is read after the drives, so it has every blob written by then.
         """
-        since_ms = [walk.since_ms for walk in await metadata.query(GetScanProgress(), fresh=False)]
-        if not all(since_ms):
+        first_scans_ms = [scan.since_ms for scan in await metadata.query(GetScanProgress(), fresh=False)]
+        if not all(first_scans_ms):  # A shard has not begun its first scan.
             return {}, {}
-        window = range(max(since_ms), before_ms)
-        old = {name.blob for names in self.names.values() for name in names if self.newest_ms[name.blob] in window}
-        current = await _find_blobs(metadata, old)
+        # Fragments from before the first scan may predate the blob index.
+        window = range(max(first_scans_ms), before_ms)
+        blob_ids = {name.blob for names in self.names.values() for name in names}
+        old_blob_ids = {blob_id for blob_id in blob_ids if self.newest_ms[blob_id] in window}
+        current = await _find_blobs(metadata, old_blob_ids)
         orphans: dict[int, list[FragmentName]] = {}
         abandoned: dict[int, list[FragmentName]] = {}
         for number, names in self.names.items():
             for name in names:
-                known = current.get(name.blob)
-                if name.blob not in old or (known is not None and number in known.blob.drives):
+                entry = current.get(name.blob)
+                is_expected_now = entry is not None and number in entry.blob.drives
+                if name.blob not in old_blob_ids or is_expected_now:
                     continue
-                is_final = known is None or not known.place or number in known.former_drives
-                (orphans if is_final else abandoned).setdefault(number, []).append(name)
+                is_orphan = entry is None or not entry.place or number in entry.former_drives
+                if is_orphan:
+                    orphans.setdefault(number, []).append(name)
+                else:
+                    abandoned.setdefault(number, []).append(name)
         return orphans, abandoned
 
 
@@ -146,18 +158,19 @@ async def count_missing_fragments(drives: DriveSet, blob: Blob) -> tuple[dict[in
     """Returns the number of missing fragments by drive, and whether all drives responded."""
     lacking = dict[int, int]()
     names = layout.fragment_names(blob)
-    all_asked = True
+    all_responded = True
     for number in blob.drives:
         if not drives.is_reachable(number):
-            all_asked = False
+            all_responded = False
             continue
         try:
-            if missing := len(await drives.get_drive(number).find_missing(names)):
-                lacking[number] = missing
+            missing = await drives.get_drive(number).find_missing(names)
+            if missing:
+                lacking[number] = len(missing)
         except DriveUnavailable as error:
             drives.record_failure(number, error)
-            all_asked = False
-    return lacking, all_asked
+            all_responded = False
+    return lacking, all_responded
 
 
 async def find_unreferenced_fragments(
@@ -168,18 +181,19 @@ async def find_unreferenced_fragments(
         current = await _find_blobs(metadata, {name.blob for name in names})
     except S3Error as error:
         raise DriveUnavailable(f"cannot check a deletion against the metadata: {error}") from error
-    used = {blob_id for blob_id, known in current.items() if known.place and drive in known.blob.drives}
+    used = {blob_id for blob_id, entry in current.items() if entry.place and drive in entry.blob.drives}
     return [name for name in names if name.blob not in used]
 
 
 async def _list_blobs(metadata: Metadata, first_bytes: range) -> AsyncIterator[BlobIndexEntry]:
     after = bytes([first_bytes.start])
-    until = bytes([first_bytes.stop]) if first_bytes.stop < 256 else b"\xff" * 17
+    above_all_ids = b"\xff" * (ID_BYTES + 1)
+    until = bytes([first_bytes.stop]) if first_bytes.stop < FIRST_BYTES else above_all_ids
     while page := await metadata.query(ListBlobs(after=after, until=until)):
         stripes = 0
-        for known in page:
-            yield known
-            stripes += layout.stripe_count(known.blob)
+        for entry in page:
+            yield entry
+            stripes += layout.stripe_count(entry.blob)
             if stripes > NAMES_PER_PAGE:
                 stripes = 0
                 await asyncio.sleep(0)
@@ -190,19 +204,22 @@ async def _list_blobs(metadata: Metadata, first_bytes: range) -> AsyncIterator[B
 
 async def _list_fragments(drive: FragmentDrive, first: int, last: int) -> AsyncIterator[list[tuple[FragmentName, int]]]:
     """Yields pages of a drive's fragments whose first ID byte is between `first` and `last`, inclusive."""
-    after = FragmentName(bytes([first - 1]) + b"\xff" * 15, STRIPE_MAX) if first else None
+    after = None
+    if first:
+        last_preceding_id = bytes([first - 1]) + b"\xff" * (ID_BYTES - 1)
+        after = FragmentName(last_preceding_id, STRIPE_MAX)
     while page := await drive.list_fragments(after, NAMES_PER_PAGE):
-        after = page[-1][0]
+        after, _ = page[-1]
         if after.blob[0] > last:
-            yield [each for each in page if each[0].blob[0] <= last]
+            yield [(name, stored_ms) for name, stored_ms in page if name.blob[0] <= last]
             return
         yield page
 
 
 async def _find_blobs(metadata: Metadata, ids: Iterable[bytes]) -> dict[bytes, BlobIndexEntry]:
-    found = dict[bytes, BlobIndexEntry]()
-    rest = sorted(ids)
-    for at in range(0, len(rest), LISTED_MAX):
-        for known in await metadata.query(FindBlobs(ids=rest[at : at + LISTED_MAX])):
-            found[known.blob.id] = known
-    return found
+    entries = dict[bytes, BlobIndexEntry]()
+    sorted_ids = sorted(ids)
+    for start in range(0, len(sorted_ids), LISTED_MAX):
+        for entry in await metadata.query(FindBlobs(ids=sorted_ids[start : start + LISTED_MAX])):
+            entries[entry.blob.id] = entry
+    return entries

@@ -47,6 +47,7 @@ class DriveMonitor:
         self._leads = leads
         self._has_all_shards = has_all_shards
         self._absent_since_s: dict[int, float] = {}
+        """The time at which each missing drive was first reported absent by its node, by drive number."""
 
     async def run(self) -> None:
         """Checks the drives periodically. Never returns."""
@@ -62,24 +63,24 @@ class DriveMonitor:
 
     async def check_drives(self) -> None:
         """Checks all drives once. Raises S3Error."""
-        await asyncio.gather(
-            *(self._check_drive(each) for each in self._drives.drive_records if each.state is not DriveState.GONE)
-        )
-        if draining := [each.number for each in self._drives.drive_records if each.state is DriveState.DRAINING]:
+        live_drives = [drive for drive in self._drives.drive_records if drive.state is not DriveState.GONE]
+        await asyncio.gather(*(self._check_drive(drive) for drive in live_drives))
+        draining = [drive.number for drive in self._drives.drive_records if drive.state is DriveState.DRAINING]
+        if draining:
             await self._retire_drained_drives(draining)
 
     async def _retire_drained_drives(self, draining: list[int]) -> None:
-        walks = await self._metadata.query(GetScanProgress())
-        if not all(walk.is_finished for walk in walks):
+        scans = await self._metadata.query(GetScanProgress())
+        if not all(scan.is_finished for scan in scans):
             return
-        moved = [number for number in draining if not any(walk.lacking.get(number) for walk in walks)]
-        if not moved or not await self._has_all_shards():
+        drained = [number for number in draining if not any(scan.lacking.get(number) for scan in scans)]
+        if not drained or not await self._has_all_shards():
             return
         # A scan misses blobs that were written while it ran.
-        if await self._has_blobs(moved):
+        if await self._has_blobs(drained):
             await start_repair_scans(self._metadata, int(self._clock.wall_s() * 1000))
             return
-        for number in moved:
+        for number in drained:
             _log.info("a drive is drained; marking it gone", extra={"drive": number})
             await self._metadata.propose(SetDriveState(number=number, state=DriveState.GONE))
 
@@ -96,7 +97,8 @@ class DriveMonitor:
             async with asyncio.timeout(TIMEOUT_S):
                 await self._drives.get_drive(number).usage()
         except DriveAbsent:
-            if now_s - self._absent_since_s.setdefault(number, now_s) < self._lost_after_s:
+            absent_since_s = self._absent_since_s.setdefault(number, now_s)
+            if now_s - absent_since_s < self._lost_after_s:
                 return
             _log.warning("a drive is lost; marking it gone", extra={"drive": number, "node": drive.node})
             await self._metadata.propose(SetDriveState(number=number, state=DriveState.GONE))

@@ -41,6 +41,7 @@ _log = logging.getLogger(__name__)
 @dataclass(slots=True)
 class _Repair:
     spare: int
+    """The number of further fragments that the blob can lose. It is negative if the blob is unreadable."""
     lacking: Collection[int]
     """The drives that lack fragments of the blob, or from which its fragments must be moved."""
     is_whole: bool
@@ -68,10 +69,12 @@ class RepairQueue:
         self._priority_heap: list[tuple[int, float, bytes]] = []
         """The pending repairs, ordered by spare fragments, then by source drive free space. Some may be stale."""
         self._working: set[bytes] = set()
+        """The IDs of the blobs whose repair is running."""
         self._changed = asyncio.Condition()
         self.repaired: Counter[int] = Counter()
         """The number of repaired blobs, keyed by the first byte of the blob ID."""
-        self.repaired_bytes = self.failed = 0
+        self.repaired_bytes = 0
+        self.failed = 0
         self._failed: dict[bytes, _Repair] = {}
         """The blobs whose last repair failed, keyed by blob ID."""
 
@@ -95,9 +98,9 @@ class RepairQueue:
             await self._changed.wait_for(lambda: len(self._repairs_by_blob_id) < QUEUED_REPAIRS_MAX)
             if blob.id in self._repairs_by_blob_id:
                 return
-            there = sum(self._drives.is_reachable(drive) and drive not in lacking for drive in blob.drives)
-            spare = there - blob.data_shards
-            is_whole = there == len(blob.drives)
+            intact = [drive for drive in blob.drives if self._drives.is_reachable(drive) and drive not in lacking]
+            spare = len(intact) - blob.data_shards
+            is_whole = len(intact) == len(blob.drives)
             self._repairs_by_blob_id[blob.id] = _Repair(spare, {*lacking, *leaving}, is_whole, rebalances, renews_id)
             heappush(self._priority_heap, (spare, room, blob.id))
             self._changed.notify_all()
@@ -119,7 +122,7 @@ class RepairQueue:
 
     def clear_failures(self, first_bytes: range) -> None:
         """Forgets the failed repairs in a range of blob IDs, so that a scan can find those blobs again."""
-        self._failed = {blob_id: each for blob_id, each in self._failed.items() if blob_id[0] not in first_bytes}
+        self._failed = {blob_id: repair for blob_id, repair in self._failed.items() if blob_id[0] not in first_bytes}
 
     async def drop_blob_id_range(self, first_bytes: range) -> None:
         """Drops the queued repairs of blobs whose first ID byte is in `first_bytes`. Running repairs finish."""
@@ -127,10 +130,9 @@ class RepairQueue:
         if not self._repairs_by_blob_id:
             return
         async with self._changed:
-            for blob_id in [
-                each for each in self._repairs_by_blob_id if each[0] in first_bytes and each not in self._working
-            ]:
-                del self._repairs_by_blob_id[blob_id]
+            for blob_id in list(self._repairs_by_blob_id):
+                if blob_id[0] in first_bytes and blob_id not in self._working:
+                    del self._repairs_by_blob_id[blob_id]
             self._changed.notify_all()
 
     def pending_id_prefixes(self) -> set[int]:
@@ -143,16 +145,15 @@ class RepairQueue:
 
     def pending_by_drive(self, first_bytes: range) -> Counter[int]:
         """Returns the number of unrepaired blobs whose first ID byte is in `first_bytes`, by affected drive."""
-        return Counter(drive for each in self._unfinished_repairs(first_bytes) for drive in each.lacking)
+        return Counter(drive for repair in self._unfinished_repairs(first_bytes) for drive in repair.lacking)
 
     def degraded_count_by_redundancy(self, first_bytes: range) -> Counter[int]:
         """Returns the number of degraded blobs in a range of blob IDs, by how many more drives they can lose."""
-        return Counter(each.spare for each in self._unfinished_repairs(first_bytes) if not each.is_whole)
+        return Counter(repair.spare for repair in self._unfinished_repairs(first_bytes) if not repair.is_whole)
 
     def _unfinished_repairs(self, first_bytes: range) -> Iterator[_Repair]:
-        return (
-            each for blob_id, each in (self._failed | self._repairs_by_blob_id).items() if blob_id[0] in first_bytes
-        )
+        unfinished = self._failed | self._repairs_by_blob_id
+        return (repair for blob_id, repair in unfinished.items() if blob_id[0] in first_bytes)
 
     async def run(self) -> None:
         """Runs the repair workers. Never returns."""
@@ -192,28 +193,32 @@ class RepairQueue:
         found = await self._metadata.query(FindBlobs(ids=[blob_id]))
         if not found or not found[0].place:
             return
-        known = found[0]
-        blob = found[0].blob
-        wanted = PlacementPlanner(self._drives, self._usual, rebalances=rebalances).plan(blob)
+        entry = found[0]
+        blob = entry.blob
+        plan = PlacementPlanner(self._drives, self._usual, rebalances=rebalances).plan(blob)
         if renews_id:
-            wanted = RepairPlan(recodes=True)
-        moved = await self._write_fragments(known, wanted)
-        if wanted != IN_PLACE and not await self._metadata.propose(
-            ReplaceBlob(bucket=known.bucket, old=blob, new=moved, replaced_ms=int(self._clock.wall_s() * 1000))
-        ):
-            # The blob was deleted or moved meanwhile. Fragments under its own ID may belong to the move that won.
-            if moved.id != blob.id:
-                await self._data.delete(moved)
-            return
-        if wanted.moves and moved.id == blob.id and (await count_missing_fragments(self._drives, moved))[0]:
+            plan = RepairPlan(recodes=True)
+        moved = await self._write_fragments(entry, plan)
+        if plan != IN_PLACE:
+            now_ms = int(self._clock.wall_s() * 1000)
+            command = ReplaceBlob(bucket=entry.bucket, old=blob, new=moved, replaced_ms=now_ms)
+            is_replaced = await self._metadata.propose(command)
+            if not is_replaced:
+                # The blob was deleted or moved meanwhile. Fragments under its own ID may belong to the move that won.
+                if moved.id != blob.id:
+                    await self._data.delete(moved)
+                return
+        if plan.moves and moved.id == blob.id:
             # Nodes of older releases delete fragments on the target drives before they move a blob.
-            raise S3Error(ErrorCode.SERVICE_UNAVAILABLE, "fragments were deleted during the move")
+            lacking, _ = await count_missing_fragments(self._drives, moved)
+            if lacking:
+                raise S3Error(ErrorCode.SERVICE_UNAVAILABLE, "fragments were deleted during the move")
         self.repaired[blob_id[0]] += 1
         self.repaired_bytes += blob.size
 
-    async def _write_fragments(self, known: BlobIndexEntry, wanted: RepairPlan) -> Blob:
+    async def _write_fragments(self, entry: BlobIndexEntry, plan: RepairPlan) -> Blob:
         """Rebuilds or re-encodes a blob's fragments as the repair plan requires, and returns the updated blob."""
-        if not wanted.recodes and set(wanted.moves.values()).isdisjoint(known.former_drives):
+        if not plan.recodes and set(plan.moves.values()).isdisjoint(entry.former_drives):
             with suppress(FragmentConflict):
-                return await self._data.rebuild(known.blob, wanted.moves, self._throttle)
-        return await self._data.reencode(known.blob, self._usual, self._throttle)
+                return await self._data.rebuild(entry.blob, plan.moves, self._throttle)
+        return await self._data.reencode(entry.blob, self._usual, self._throttle)

@@ -33,11 +33,12 @@ class CorsRule:
 
     def response_headers(self, origin: str, method: str, headers: list[str]) -> dict[str, str] | None:
         """Returns the CORS response headers, or None if the rule does not match the request."""
-        pattern = next((each for each in self.origins if _matches(each, origin)), None)
+        pattern = next((allowed for allowed in self.origins if _matches(allowed, origin)), None)
         if pattern is None or method not in self.methods:
             return None
-        if not all(any(_matches(each, header) for each in self.headers) for header in headers):
-            return None
+        for header in headers:
+            if not any(_matches(allowed, header) for allowed in self.headers):
+                return None
         response = {
             "access-control-allow-origin": "*" if pattern == "*" else origin,
             "access-control-allow-methods": ", ".join(self.methods),
@@ -114,7 +115,8 @@ def _parse_rule(element: Element) -> CorsRule:
         raise S3Error(
             ErrorCode.INVALID_REQUEST, "ExposeHeader contains characters that are not valid in a header name."
         )
-    if not origins or not methods or (max_age_s is not None and not (max_age_s.isascii() and max_age_s.isdecimal())):
+    is_max_age_valid = max_age_s is None or (max_age_s.isascii() and max_age_s.isdecimal())
+    if not origins or not methods or not is_max_age_valid:
         raise malformed_xml_error()
     for method in methods:
         if method not in _METHODS:

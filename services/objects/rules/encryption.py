@@ -40,6 +40,7 @@ BUCKET_KEY = f"{_HEADER}-bucket-key-enabled"
 """The header of an option that saves requests to AWS KMS. It is only stored with the object."""
 _CUSTOMER = f"{_HEADER}-customer-"
 _AES_BLOCK_BYTES = 16
+_AES_KEY_BYTES = 32
 _ROOT = "ServerSideEncryptionConfiguration"
 
 
@@ -74,7 +75,7 @@ def parse_customer_key(headers: Mapping[str, str], prefix: str = TARGET) -> Cust
         secret = b64decode(key, validate=True)
     except (Base64Error, ValueError):
         secret = b""
-    if len(secret) != 32:
+    if len(secret) != _AES_KEY_BYTES:
         raise _invalid_argument_error("The secret key was invalid for the specified algorithm.")
     if b64encode(md5(secret, usedforsecurity=False).digest()).decode() != digest:
         raise _invalid_argument_error("The calculated MD5 hash of the key did not match the hash that was provided.")
@@ -112,7 +113,10 @@ def encryption_of_new_version(bucket: Bucket, headers: Mapping[str, str], nonce:
         raise _invalid_argument_error("The encryption method specified is not supported")
     if managed == "AES256" and kms_key is not None:
         raise _invalid_argument_error(f"{_KMS_KEY} requires {_HEADER}: aws:kms")
-    return EncryptionParameters(_MANAGED[managed], (kms_key or _DEFAULT_KMS_KEY) if managed == "aws:kms" else "", nonce)
+    key_id = ""
+    if managed == "aws:kms":
+        key_id = kms_key or _DEFAULT_KMS_KEY
+    return EncryptionParameters(_MANAGED[managed], key_id, nonce)
 
 
 def uses_bucket_key(bucket: Bucket, headers: Mapping[str, str], encryption: EncryptionParameters | None) -> bool:
@@ -130,7 +134,7 @@ def describe_encryption(document: bytes) -> bytes:
     rule = parse(document, _ROOT).find("Rule")
     if rule is None or rule.find("BucketKeyEnabled") is not None:
         return document
-    fields = [(each.name, content_of(each)) for each in rule.children]
+    fields = [(child.name, content_of(child)) for child in rule.children]
     return render(_ROOT, [("Rule", [*fields, ("BucketKeyEnabled", False)])])
 
 
@@ -174,7 +178,9 @@ def encryption_headers(version: Version) -> dict[str, str]:
     if encryption.algorithm == SSE_S3:
         return {_HEADER: "AES256"}
     headers = {_HEADER: "aws:kms", _KMS_KEY: encryption.key_digest}
-    return headers | {BUCKET_KEY: "true"} if BUCKET_KEY in version.headers else headers
+    if BUCKET_KEY in version.headers:
+        headers[BUCKET_KEY] = "true"
+    return headers
 
 
 def reject_encryption_on_read(headers: Mapping[str, str]) -> None:
@@ -229,8 +235,9 @@ class DataCipher:
     def __init__(self, key: bytes, nonce: bytes, offset: int = 0) -> None:
         block, within = divmod(offset, _AES_BLOCK_BYTES)
         counter = block.to_bytes(_AES_BLOCK_BYTES, "big")
-        self._context = Cipher(AES(hmac.digest(key, nonce, "sha256")), CTR(counter)).encryptor()
-        self._context.update(bytes(within))
+        derived_key = hmac.digest(key, nonce, "sha256")
+        self._context = Cipher(AES(derived_key), CTR(counter)).encryptor()
+        self._context.update(bytes(within))  # Advances the key stream to `offset`.
 
     def apply(self, data: bytes | memoryview) -> bytes:
         """Encrypts or decrypts the next bytes of an object's data."""

@@ -36,6 +36,7 @@ MINIMUM_SIZES = ("all_storage_classes_128K", "varies_by_storage_class")
 """The values of the header, with the default first. Like transitions, the value is only stored."""
 _TRANSITION_CLASSES = ("STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE")
 DAY_MS = 24 * 60 * 60 * 1000
+_NO_SIZE_LIMIT = 1 << 63
 
 _log = logging.getLogger(__name__)
 
@@ -48,7 +49,7 @@ class LifecycleRule(msgspec.Struct, frozen=True, kw_only=True):
     prefix: str = ""
     tags: dict[str, str] = {}
     size_above: int = -1
-    size_below: int = 1 << 63
+    size_below: int = _NO_SIZE_LIMIT
     """The size in bytes that an object must be smaller than to match the rule."""
     days: int = 0
     """The number of days after its creation at which an object's current version expires."""
@@ -67,7 +68,8 @@ class LifecycleRule(msgspec.Struct, frozen=True, kw_only=True):
         if not key.startswith(self.prefix):
             return False
         if version.is_delete_marker:
-            return not self.tags and self.size_above < 0 and self.size_below == 1 << 63
+            has_size_filter = self.size_above >= 0 or self.size_below != _NO_SIZE_LIMIT
+            return not self.tags and not has_size_filter
         return self.size_above < version.size < self.size_below and self.tags.items() <= version.tags.items()
 
     def current_version_expiry_ms(self, modified_ms: int, day_ms: int = DAY_MS) -> int | None:
@@ -80,7 +82,10 @@ class LifecycleRule(msgspec.Struct, frozen=True, kw_only=True):
 def expiry_time_ms(since_ms: int, days: int, day_ms: int) -> int:
     """Returns the time `days` later, rounded up to midnight UTC as in S3, unless days are shortened for testing."""
     end_ms = since_ms + days * day_ms
-    return -(-end_ms // DAY_MS) * DAY_MS if day_ms == DAY_MS else end_ms
+    if day_ms != DAY_MS:
+        return end_ms
+    ms_until_midnight = -end_ms % DAY_MS
+    return end_ms + ms_until_midnight
 
 
 def expiration_header(bucket: Bucket, key: str, version: Version) -> dict[str, str]:
@@ -88,13 +93,12 @@ def expiration_header(bucket: Bucket, key: str, version: Version) -> dict[str, s
     document = bucket.settings.get(SETTING)
     if document is None:
         return {}
-    due = [
-        (expires_ms, rule.id)
-        for rule in parse_lifecycle(document)
-        if rule.is_enabled and rule.matches(key, version)
-        if (expires_ms := rule.current_version_expiry_ms(version.modified_ms)) is not None
-        and expires_ms <= TIMESTAMP_MS_MAX
-    ]
+    due = []
+    for rule in parse_lifecycle(document):
+        if rule.is_enabled and rule.matches(key, version):
+            expires_ms = rule.current_version_expiry_ms(version.modified_ms)
+            if expires_ms is not None and expires_ms <= TIMESTAMP_MS_MAX:
+                due.append((expires_ms, rule.id))
     if not due:
         return {}
     expires_ms, rule_id = min(due)
@@ -104,12 +108,14 @@ def expiration_header(bucket: Bucket, key: str, version: Version) -> dict[str, s
 def abort_headers(bucket: Bucket, upload: Upload) -> dict[str, str]:
     """Returns the headers with the time at which an incomplete upload is aborted, and the rule that causes it."""
     document = bucket.settings.get(SETTING)
-    due = [
-        (abort_ms, rule.id)
-        for rule in (() if document is None else parse_lifecycle(document))
-        if rule.is_enabled and rule.abort_days and upload.key.startswith(rule.prefix)
-        if (abort_ms := expiry_time_ms(upload.started_ms, rule.abort_days, DAY_MS)) <= TIMESTAMP_MS_MAX
-    ]
+    if document is None:
+        return {}
+    due = []
+    for rule in parse_lifecycle(document):
+        if rule.is_enabled and rule.abort_days and upload.key.startswith(rule.prefix):
+            abort_ms = expiry_time_ms(upload.started_ms, rule.abort_days, DAY_MS)
+            if abort_ms <= TIMESTAMP_MS_MAX:
+                due.append((abort_ms, rule.id))
     if not due:
         return {}
     abort_ms, rule_id = min(due)
@@ -128,10 +134,12 @@ def add_missing_rule_ids(document: bytes) -> bytes:
     parse_lifecycle(document)
     rules: list[tuple[str, Content]] = []
     for position, element in enumerate(configuration.find_all("Rule")):
-        inner = [(each.name, content_of(each)) for each in element.children if each.name != "ID" or each.text.strip()]
+        children = [child for child in element.children if child.name != "ID" or child.text.strip()]
+        fields = [(child.name, content_of(child)) for child in children]
         if not element.child_text("ID"):
-            inner.insert(0, ("ID", sha256(b"%d%b" % (position, document)).hexdigest()[:32]))
-        rules.append(("Rule", inner))
+            generated_id = sha256(b"%d%b" % (position, document)).hexdigest()[:32]
+            fields.insert(0, ("ID", generated_id))
+        rules.append(("Rule", fields))
     return render(_ROOT, rules)
 
 
@@ -145,9 +153,8 @@ def with_effective_statuses(document: bytes) -> bytes:
     rules: list[tuple[str, Content]] = []
     for rule, element in zip(parse_lifecycle(document), parse(document, _ROOT).find_all("Rule"), strict=True):
         status = "Enabled" if rule.is_enabled else "Disabled"
-        rules.append(
-            ("Rule", [(each.name, status if each.name == "Status" else content_of(each)) for each in element.children])
-        )
+        fields = [(child.name, status if child.name == "Status" else content_of(child)) for child in element.children]
+        rules.append(("Rule", fields))
     return render(_ROOT, rules)
 
 
@@ -195,29 +202,30 @@ def _parse_rule(element: Element) -> LifecycleRule:
 
 
 def _filter_elements(condition: Element) -> list[Element]:
-    both = condition.find("And")
-    if both is None:
+    conjunction = condition.find("And")
+    if conjunction is None:
         return list(condition.children)
-    return [*condition.children, *both.children]
+    return [*condition.children, *conjunction.children]
 
 
 def _has_conflicting_prefixes(rule: Element) -> bool:
-    elements = (each for condition in rule.find_all("Filter") for each in _filter_elements(condition))
-    prefixes = sorted((each.text for each in elements if each.name == "Prefix"), key=len)
+    """Returns whether no key can match all prefixes in a rule's filter."""
+    elements = (element for condition in rule.find_all("Filter") for element in _filter_elements(condition))
+    prefixes = sorted((element.text for element in elements if element.name == "Prefix"), key=len)
     return not all(prefixes[-1].startswith(prefix) for prefix in prefixes)
 
 
 def _parse_filter(condition: Element) -> dict[str, object]:
     """Parses a rule's filter, including its `And` element. All conditions must hold."""
     elements = _filter_elements(condition)
-    found: dict[str, object] = {"tags": read_tags(element for element in elements if element.name == "Tag")}
-    if prefixes := [each.text for each in elements if each.name == "Prefix"]:
-        found["prefix"] = max(prefixes, key=len)
-    if sizes := [_parse_int(each, least=0) for each in elements if each.name == "ObjectSizeGreaterThan"]:
-        found["size_above"] = max(sizes)
-    if sizes := [_parse_int(each) for each in elements if each.name == "ObjectSizeLessThan"]:
-        found["size_below"] = min(sizes)
-    return found
+    fields: dict[str, object] = {"tags": read_tags(element for element in elements if element.name == "Tag")}
+    if prefixes := [element.text for element in elements if element.name == "Prefix"]:
+        fields["prefix"] = max(prefixes, key=len)
+    if sizes := [_parse_int(element, least=0) for element in elements if element.name == "ObjectSizeGreaterThan"]:
+        fields["size_above"] = max(sizes)
+    if sizes := [_parse_int(element) for element in elements if element.name == "ObjectSizeLessThan"]:
+        fields["size_below"] = min(sizes)
+    return fields
 
 
 def _parse_actions(rule: Element) -> Iterator[tuple[str, object]]:
@@ -255,12 +263,12 @@ def _parse_actions(rule: Element) -> Iterator[tuple[str, object]]:
 
 
 def _check_transition(transition: Element) -> None:
-    times = [each for each in transition.children if each.name in ("Date", "Days", "NoncurrentDays")]
-    for each in times:
-        if each.name == "Date":
-            _parse_midnight_date(each)
+    times = [element for element in transition.children if element.name in ("Date", "Days", "NoncurrentDays")]
+    for element in times:
+        if element.name == "Date":
+            _parse_midnight_date(element)
         else:
-            _parse_int(each, least=0, most=(1 << 31) - 1)
+            _parse_int(element, least=0, most=(1 << 31) - 1)
     if (newer := transition.find("NewerNoncurrentVersions")) is not None:
         _parse_int(newer, most=NEWER_VERSIONS_MAX)
     if len(times) != 1 or transition.child_text("StorageClass") not in _TRANSITION_CLASSES:

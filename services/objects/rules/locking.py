@@ -109,7 +109,8 @@ def resolve_version_lock(bucket: Bucket, headers: Mapping[str, str], now_ms: int
         return Retention(mode, _parse_future_date(until, now_ms)), hold == "ON"
     document = bucket.settings.get(SETTING)
     default = None if document is None else parse_lock_configuration(document)
-    return None if default is None else default.retention_starting_at(now_ms), hold == "ON"
+    retention = None if default is None else default.retention_starting_at(now_ms)
+    return retention, hold == "ON"
 
 
 def lock_headers(retention: Retention | None, *, legal_hold: bool) -> dict[str, str]:
@@ -122,11 +123,11 @@ def lock_headers(retention: Retention | None, *, legal_hold: bool) -> dict[str, 
 
 def parse_retention(document: bytes, now_ms: int) -> Retention | None:
     """Parses a Retention document; returns None if it is empty. Raises S3Error (MalformedXML, InvalidArgument)."""
-    read = check_elements(parse(document, "Retention"))
-    if not read.children:
+    root = check_elements(parse(document, "Retention"))
+    if not root.children:
         return None
-    mode = read.child_text("Mode")
-    until = read.child_text("RetainUntilDate")
+    mode = root.child_text("Mode")
+    until = root.child_text("RetainUntilDate")
     if mode not in _MODES or until is None:
         raise malformed_xml_error()
     return Retention(mode, _parse_future_date(until, now_ms))

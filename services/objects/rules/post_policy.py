@@ -22,7 +22,7 @@ class _PolicyDocument(msgspec.Struct):
 
 
 _LENGTH = "content-length-range"
-_FREE = frozenset({"policy", "signature", "awsaccesskeyid", "x-amz-signature", "file"})
+_EXEMPT_FIELDS = frozenset({"policy", "signature", "awsaccesskeyid", "x-amz-signature", "file"})
 _EXEMPT_FIELD_PREFIXES = ("x-ignore-", "x-amz-checksum-")
 """Prefixes of the form fields that the policy need not mention."""
 
@@ -33,18 +33,18 @@ class PostPolicy:
     def __init__(self, encoded: str) -> None:
         """Parses `encoded`, the base64 policy field of a POST form. Raises S3Error (InvalidPolicyDocument)."""
         try:
-            read = msgspec.json.decode(b64decode(encoded, validate=True), type=_PolicyDocument)
-            self._expires_ms = parse_iso_time(read.expiration)
+            document = msgspec.json.decode(b64decode(encoded, validate=True), type=_PolicyDocument)
+            self._expires_ms = parse_iso_time(document.expiration)
         except (Base64Error, ValueError, RecursionError) as error:
             raise _invalid_policy_error("Invalid Policy: Invalid JSON.") from error
-        if "T" not in read.expiration:
-            raise _invalid_policy_error(f"Invalid Policy: Invalid 'expiration' value: '{read.expiration}'")
+        if "T" not in document.expiration:
+            raise _invalid_policy_error(f"Invalid Policy: Invalid 'expiration' value: '{document.expiration}'")
         self._conditions: list[tuple[str, str, str]] = []
         """The policy's conditions, as (operator, lower-case form field name, value) tuples."""
         self.size_min = 0
         self.size_max = 1 << 63
         """The minimum and maximum allowed size of the uploaded file, in bytes."""
-        for condition in read.conditions:
+        for condition in document.conditions:
             self._add_condition(condition)
 
     def _add_condition(self, condition: _Condition) -> None:
@@ -65,7 +65,7 @@ class PostPolicy:
                 self.size_min = int(name_or_least)
                 self.size_max = int(value_or_most)
             except ValueError:
-                self.size_min = -1
+                self.size_min = -1  # Fails the following check.
             if not 0 <= self.size_min <= self.size_max:
                 raise _invalid_policy_error("Invalid Policy: Invalid content-length-range.")
         elif operator in ("eq", "starts-with") and str(name_or_least).startswith("$"):
@@ -80,16 +80,20 @@ class PostPolicy:
         if self._expires_ms <= now_ms:
             raise _access_denied_error("Policy expired.")
         fields = {**fields, "bucket": bucket}
-        types = fields.get("content-type", "").split(",")
+        content_types = fields.get("content-type", "").split(",")
         # All values have a prefix if the smallest and the largest do.
-        outer = min(types), max(types)
+        extreme_types = min(content_types), max(content_types)
         for operator, name, value in self._conditions:
-            found = fields.get(name, "")
-            listed = outer if name == "content-type" else (found,)
-            fits = found == value if operator == "eq" else all(each.startswith(value) for each in listed)
+            actual = fields.get(name, "")
+            if operator == "eq":
+                fits = actual == value
+            elif name == "content-type":
+                fits = all(content_type.startswith(value) for content_type in extreme_types)
+            else:
+                fits = actual.startswith(value)
             if not fits:
                 raise _access_denied_error(f'Policy Condition failed: ["{operator}", "${name}", "{value}"]')
-        extra = fields.keys() - _FREE - {name for _, name, _ in self._conditions}
+        extra = fields.keys() - _EXEMPT_FIELDS - {name for _, name, _ in self._conditions}
         extra = {name for name in extra if not name.startswith(_EXEMPT_FIELD_PREFIXES)}
         if extra:
             raise _access_denied_error(f"Extra input fields: {', '.join(sorted(extra))}")

@@ -31,9 +31,9 @@ def _replica_states(cluster: SimCluster) -> dict[int, dict[str, ShardState]]:
     states: dict[int, dict[str, ShardState]] = {}
     for node, service in cluster.services.items():
         for number in range(service.replicas.shard_count):
-            found = states.setdefault(number, {})
+            by_node = states.setdefault(number, {})
             if (shard := service.replicas.shards.local(number)) is not None:
-                found[node] = shard.state
+                by_node[node] = shard.state
     return states
 
 
@@ -47,9 +47,9 @@ async def compare_replicas(cluster: SimCluster) -> None:
             await asyncio.sleep(0.01)
         records = {node: dict(state.scan(b"", b"\xff")) for node, state in states.items()}
         (first, expected), *others = records.items()
-        for node, found in others:
-            if found != expected:
-                keys = sorted(key for key in found.keys() | expected.keys() if found.get(key) != expected.get(key))
+        for node, actual in others:
+            if actual != expected:
+                keys = sorted(key for key in actual.keys() | expected.keys() if actual.get(key) != expected.get(key))
                 raise InvariantViolation("convergence", f"shard {number}: {first} and {node} differ in {keys[:3]}")
 
 
@@ -58,13 +58,15 @@ async def wait_until_repaired(cluster: SimCluster, runtime: Runtime) -> None:
     admin = AdminStub(cluster.channel(runtime, cluster.members[0].name, "grpc"))
 
     async def is_repair_complete() -> bool:
-        kinds = {each.finding.kind async for each in admin.Verify(VerifyRequest()) if each.HasField("finding")}
+        kinds = {
+            response.finding.kind async for response in admin.Verify(VerifyRequest()) if response.HasField("finding")
+        }
         return kinds <= {Finding.ORPHANED}
 
     while True:
         with suppress(grpc.aio.AioRpcError):
             was_complete = await is_repair_complete()
-            progress = [each async for each in admin.Repair(RepairRequest())]
+            progress = [response async for response in admin.Repair(RepairRequest())]
             if was_complete and not progress[-1].lacking and await is_repair_complete():
                 return
         await asyncio.sleep(RETRY_DELAY_S)
@@ -78,16 +80,7 @@ async def delete_everything(
     for bucket in buckets:
         while True:
             try:
-                listed = parse((await s3(nodes[0], "GET", f"/{bucket}?versions")).body, "ListVersionsResult")
-                for each in (*listed.find_all("Version"), *listed.find_all("DeleteMarker")):
-                    named = f"{each.child_text('Key')}?versionId={each.child_text('VersionId')}"
-                    await s3(nodes[0], "DELETE", f"/{bucket}/{named}")
-                begun = parse((await s3(nodes[0], "GET", f"/{bucket}?uploads")).body, "ListMultipartUploadsResult")
-                for each in begun.find_all("Upload"):
-                    await s3(
-                        nodes[0], "DELETE", f"/{bucket}/{each.child_text('Key')}?uploadId={each.child_text('UploadId')}"
-                    )
-                await s3(nodes[0], "DELETE", f"/{bucket}")
+                await _delete_bucket_and_contents(s3, nodes[0], bucket)
                 break
             except (S3RejectedError, IndefiniteError) as error:
                 if isinstance(error, S3RejectedError) and error.code == "NoSuchBucket":
@@ -95,12 +88,23 @@ async def delete_everything(
                 await asyncio.sleep(RETRY_DELAY_S)
 
 
+async def _delete_bucket_and_contents(s3: S3Client, node: str, bucket: str) -> None:
+    """Deletes one page of a bucket's versions and uploads, and then the bucket."""
+    reply = await s3(node, "GET", f"/{bucket}?versions")
+    versions = parse(reply.body, "ListVersionsResult")
+    for version in (*versions.find_all("Version"), *versions.find_all("DeleteMarker")):
+        await s3(node, "DELETE", f"/{bucket}/{version.child_text('Key')}?versionId={version.child_text('VersionId')}")
+    reply = await s3(node, "GET", f"/{bucket}?uploads")
+    uploads = parse(reply.body, "ListMultipartUploadsResult")
+    for upload in uploads.find_all("Upload"):
+        await s3(node, "DELETE", f"/{bucket}/{upload.child_text('Key')}?uploadId={upload.child_text('UploadId')}")
+    await s3(node, "DELETE", f"/{bucket}")
+
+
 async def wait_until_garbage_collected(cluster: SimCluster, runtime: Runtime) -> None:
-    """Advances the clocks by days and waits until all garbage has left the drives and metadata. Raises
-    Contradiction.
-    """
+    """Advances the clocks by days and waits until all garbage is collected. Raises GuaranteeViolation."""
     admin = AdminStub(cluster.channel(runtime, cluster.members[0].name, "grpc"))
-    left: list[str] = []
+    leaks: list[str] = []
     try:
         async with asyncio.timeout(GONE_S_MAX):
             for poll in count():
@@ -110,29 +114,29 @@ async def wait_until_garbage_collected(cluster: SimCluster, runtime: Runtime) ->
                     for host in (*cluster.members, *cluster.clients):
                         host.clock.step(CLOCK_JUMP_S)
                 await asyncio.sleep(POLL_INTERVAL_S)
-                left = _describe_leaked_records(cluster)
+                leaks = _describe_leaked_records(cluster)
                 try:
                     drives = (await admin.Drives(DrivesRequest(), timeout=5)).drives
                 except grpc.aio.AioRpcError as error:
-                    left.append(f"cannot query the drives: {error.details()}")
+                    leaks.append(f"cannot query the drives: {error.details()}")
                     continue
-                left += [
+                leaks += [
                     f"{drive.shards} shards on drive {drive.number} in state {drive.state}"
                     for drive in drives
                     if drive.shards
                 ]
-                if not left:
+                if not leaks:
                     return
     except TimeoutError:
-        raise GuaranteeViolation(f"unreferenced data was not collected: {'; '.join(left[:5])}") from None
+        raise GuaranteeViolation(f"unreferenced data was not collected: {'; '.join(leaks[:5])}") from None
 
 
 def _describe_leaked_records(cluster: SimCluster) -> list[str]:
-    found: list[str] = []
+    leaks: list[str] = []
     for number, states in _replica_states(cluster).items():
         for node, state in states.items():
             rows = [key for key, _ in state.scan(b"", b"\xff") if key[:1] not in PERMANENT_KEY_PREFIXES]
             for _, group in groupby(rows, lambda key: key[:1]):
                 keys = list(group)
-                found.append(f"{len(keys)} records such as {keys[0]!r} in shard {number} of {node}")
-    return found
+                leaks.append(f"{len(keys)} records such as {keys[0]!r} in shard {number} of {node}")
+    return leaks

@@ -14,6 +14,8 @@ from services.objects.xml_documents import Element, parse
 
 ENABLED = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 OLD_VERSION_PROBABILITY = 0.25
+DELETE_PROBABILITY = 0.4
+"""The probability that an operation on an old version deletes it instead of reading it."""
 FINAL_DELETIONS_MAX = 4
 """Maximum number of versions deleted per key in the final check."""
 
@@ -59,9 +61,10 @@ class VersionedClient(ObjectsClient):
         if not keys:
             return
         key = source.choice(keys)
-        old = sorted(known[key].stored.keys() - known[key].unwanted)[:-1]
+        wanted_versions = sorted(known[key].stored.keys() - known[key].unwanted)
+        old = wanted_versions[:-1]
         try:
-            if old and source.random() < 0.4:
+            if old and source.random() < DELETE_PROBABILITY:
                 version = source.choice(old)
                 known[key].unwanted.add(version)
                 await self._request("DELETE", f"/{key}?versionId={version}")
@@ -94,44 +97,45 @@ class VersionedClient(ObjectsClient):
     async def check_versions(self, key: str, node: str) -> list[tuple[str, str | None]]:
         """Checks a node's version listing against the known versions. Returns the listing, newest first."""
         known = self._work.versions[key]
-        listed = [self._parse_listed_version(each) for each in await self._list_versions(key, node)]
+        listed = [self._parse_listed_version(element) for element in await self._list_versions(key, node)]
         ids = [version for version, _ in listed]
         names = [name for _, name in listed if name is not None]
-        wrong = ""
+        problem = ""
         if lost := known.stored.keys() - known.unwanted - set(ids):
-            wrong = f"lost {min(lost)}"
-        elif risen := known.deleted & set(ids):
-            wrong = f"has {min(risen)} again, which was deleted"
+            problem = f"lost {min(lost)}"
+        elif resurrected := known.deleted & set(ids):
+            problem = f"has {min(resurrected)} again, which was deleted"
         elif ids != sorted(ids, reverse=True):
-            wrong = f"lists its versions in the order {ids}"
+            problem = f"lists its versions in the order {ids}"
         elif len(set(names)) < len(names):
-            wrong = f"has one content twice: {names}"
+            problem = f"has one content twice: {names}"
         elif changed := [version for version, name in listed if known.stored.get(version, name) != name]:
-            wrong = f"has another content in {changed[0]}"
-        if wrong:
-            raise GuaranteeViolation(f"{key} at {node} {wrong}")
+            problem = f"has another content in {changed[0]}"
+        if problem:
+            raise GuaranteeViolation(f"{key} at {node} {problem}")
         return listed
 
     async def check_latest_version_deletion(self, key: str) -> None:
         """Repeatedly deletes the latest version and checks that the previous one becomes current."""
         versions = await self.check_versions(key, self._work.nodes[0])
-        for (version, _), (before, name) in islice(pairwise(versions), FINAL_DELETIONS_MAX):
+        for (version, _), (previous, name) in islice(pairwise(versions), FINAL_DELETIONS_MAX):
             self._work.versions[key].unwanted.add(version)
             await self._s3.request_with_retry(self._work.nodes[0], "DELETE", f"/{key}?versionId={version}")
-            found = await self._s3.request_with_retry(self._source.choice(self._work.nodes), "GET", f"/{key}")
-            present = None if found is None else self._work.contents.check(key, etag_of(found), found.body).name
-            if present != name:
+            reply = await self._s3.request_with_retry(self._source.choice(self._work.nodes), "GET", f"/{key}")
+            current_name = None if reply is None else self._work.contents.check(key, etag_of(reply), reply.body).name
+            if current_name != name:
                 raise InvariantViolation(
-                    "audit", f"{key}: after deleting {version}, expected {before} ({name}) but found {present}"
+                    "audit", f"{key}: after deleting {version}, expected {previous} ({name}) but found {current_name}"
                 )
 
     async def _list_versions(self, key: str, node: str) -> list[Element]:
         bucket, _, name = key.partition("/")
         reply = await self._s3.request_with_retry(node, "GET", f"/{bucket}?versions&prefix={name}")
         listed = parse(reply.body, "ListVersionsResult").children if reply is not None else []
-        return [each for each in listed if each.name in ("Version", "DeleteMarker")]
+        return [element for element in listed if element.name in ("Version", "DeleteMarker")]
 
-    def _parse_listed_version(self, each: Element) -> tuple[str, str | None]:
-        tag = each.child_text("ETag")
-        name = None if tag is None else self._work.contents.find(f"{each.child_text('Key')} in a listing", tag).name
-        return each.child_text("VersionId") or "", name
+    def _parse_listed_version(self, element: Element) -> tuple[str, str | None]:
+        """Returns the version ID and the name of its content, which is None for a delete marker."""
+        tag = element.child_text("ETag")
+        name = None if tag is None else self._work.contents.find(f"{element.child_text('Key')} in a listing", tag).name
+        return element.child_text("VersionId") or "", name

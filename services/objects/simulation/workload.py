@@ -32,6 +32,8 @@ PAUSE_S_MAX = 0.6
 CLIENT_TIMEOUTS_S = (1.0, 3.0, 12.0)
 ATTEMPTS_MAX = 60
 COMPLETIONS_MAX = 3
+RANGE_READ_PROBABILITY = 0.3
+ABORT_PROBABILITY = 0.3
 MIX = {"put": 5, "get": 6, "delete": 2, "create": 2, "replace": 3, "list": 2, "upload": 2}
 
 
@@ -44,6 +46,7 @@ class KeyGroup:
     names: tuple[str, ...]
     calls: int = 0
     lost: int = 0
+    """The number of writes with an indeterminate result."""
     last: dict[str, str | None] = field(default_factory=dict)
     """The last observed ETag of each key."""
 
@@ -104,9 +107,7 @@ class ObjectsWorkload:
             await asyncio.sleep(runtime.random.random() * self.pause_s_max)
 
     async def verify_all_nodes(self, runtime: Runtime) -> None:
-        """Reads and lists every key ever written, on every node, after writes and faults have ended. Raises
-        Contradiction.
-        """
+        """Reads and lists every key on every node, after writes and faults have ended. Raises GuaranteeViolation."""
         for node in self.nodes:
             await self.verify_node(node, runtime)
 
@@ -131,7 +132,8 @@ class ObjectsWorkload:
         bucket = source.choice(self.buckets)
         group = self._current.get(bucket)
         if group is None or group.calls >= self.calls_max or group.lost >= INDETERMINATE_MAX:
-            group = self._current[bucket] = KeyGroup(bucket, f"{len(self.groups)}/", self.keys)
+            group = KeyGroup(bucket, f"{len(self.groups)}/", self.keys)
+            self._current[bucket] = group
             self.groups.append(group)
         group.calls += 1
         return group
@@ -184,27 +186,30 @@ class ObjectsClient:
         source = self._source
         group = self._work.pick_key_group(source)
         mix = self._work.mix
-        what = source.choices(list(mix), list(mix.values()))[0]
+        operation = source.choices(list(mix), list(mix.values()))[0]
         key = source.choice(group.keys)
-        last = group.last.get(key)
-        if what == "get":
+        last_etag = group.last.get(key)
+        if operation == "get":
             await self.get(group, key)
-        elif what == "list":
+        elif operation == "list":
             await self.list(group)
-        elif what == "delete":
+        elif operation == "delete":
             await self._run_and_record(group, "delete", key, None, self._delete(key))
-        elif what == "upload":
+        elif operation == "upload":
             await self._upload(group, key)
-        elif what == "put" or (what == "replace" and last is None):
+        elif operation == "put" or (operation == "replace" and last_etag is None):
             content = self._work.new_content(self._who, source.choice(self._work.sizes))
             await self._run_and_record(group, "put", key, content.name, self._put(group, key, content, {}))
         else:
             content = self._work.new_content(self._who, source.choice(self._work.sizes))
-            old = None if what == "create" or last is None else self._work.contents.find(key, last).name
-            condition = {"if-none-match": "*"} if old is None else {"if-match": f'"{last}"'}
-            await self._run_and_record(
-                group, "cas", key, [old, content.name], self._put(group, key, content, condition)
-            )
+            if operation == "create" or last_etag is None:
+                expected_name = None
+                condition = {"if-none-match": "*"}
+            else:
+                expected_name = self._work.contents.find(key, last_etag).name
+                condition = {"if-match": f'"{last_etag}"'}
+            put = self._put(group, key, content, condition)
+            await self._run_and_record(group, "cas", key, [expected_name, content.name], put)
 
     async def get(self, group: KeyGroup, key: str, node: str | None = None) -> bool:
         """Reads an object or a range of it. Returns whether the read succeeded."""
@@ -212,19 +217,19 @@ class ObjectsClient:
 
     async def list(self, group: KeyGroup, node: str | None = None) -> bool:
         """Lists the objects of a key group. Returns whether the listing succeeded."""
-        wanted: Json = {"then": [["get", key] for key in group.keys]}
-        return await self._run_and_record(group, "txn", None, wanted, self._list_objects(group, node))
+        transaction: Json = {"then": [["get", key] for key in group.keys]}
+        return await self._run_and_record(group, "txn", None, transaction, self._list_objects(group, node))
 
     async def _run_and_record(
-        self, group: KeyGroup, f: str, key: str | None, value: Json, call: Awaitable[Json]
+        self, group: KeyGroup, operation: str, key: str | None, value: Json, call: Awaitable[Json]
     ) -> bool:
         recorder = self._work.recorder
-        invocation = recorder.invoke(self._who, f, key, value)
+        invocation = recorder.invoke(self._who, operation, key, value)
         try:
             answer = await call
         except IndefiniteError as error:
             recorder.info(invocation, error=str(error))
-            if f not in ("get", "txn"):
+            if operation not in ("get", "txn"):
                 group.lost += 1
             return False
         except S3RejectedError as error:
@@ -244,9 +249,8 @@ class ObjectsClient:
         node: str | None = None,
     ) -> FetchResponse:
         within_s = self._source.choice(self._work.within_s)
-        return await self._s3(
-            node or self._source.choice(self._work.nodes), method, target, body, headers, within_s=within_s
-        )
+        node = node or self._source.choice(self._work.nodes)
+        return await self._s3(node, method, target, body, headers, within_s=within_s)
 
     def _record_object_version(self, key: str, reply: FetchResponse, name: str | None) -> dict[str, Json]:
         """Records the object version that a reply created, and returns its fields for the operation history."""
@@ -277,7 +281,7 @@ class ObjectsClient:
         headers = dict[str, str]()
         start = 0
         end = None
-        if node is None and source.random() < 0.3:
+        if node is None and source.random() < RANGE_READ_PROBABILITY:
             start = source.choice((0, 10, 29))
             end = start + source.choice((1, 70_000))
             headers["range"] = f"bytes={start}-{end - 1}"
@@ -291,22 +295,25 @@ class ObjectsClient:
         tag = etag_of(reply)
         version = reply.headers.get("x-amz-version-id")
         group.last[key] = tag
-        found: dict[str, Json] = {"value": self._work.contents.check(key, tag, reply.body, start, end).name}
-        return found if version is None else {**found, "mod_revision": int(version, 16)}
+        content = self._work.contents.check(key, tag, reply.body, start, end)
+        result: dict[str, Json] = {"value": content.name}
+        if version is not None:
+            result["mod_revision"] = int(version, 16)
+        return result
 
     async def _list_objects(self, group: KeyGroup, node: str | None) -> Json:
         reply = await self._request("GET", f"/{group.bucket}?list-type=2&prefix={group.prefix}", node=node)
-        found: dict[str, Json] = {}
-        for each in parse(reply.body, "ListBucketResult").find_all("Contents"):
-            key = f"{group.bucket}/{each.child_text('Key')}"
-            tag = each.child_text("ETag") or ""
+        listed: dict[str, Json] = {}
+        for element in parse(reply.body, "ListBucketResult").find_all("Contents"):
+            key = f"{group.bucket}/{element.child_text('Key')}"
+            tag = element.child_text("ETag") or ""
             content = self._work.contents.find(f"{key} in a listing", tag)
-            if each.child_text("Size") != str(content.size):
-                raise GuaranteeViolation(f"{key} is listed with {each.child_text('Size')} bytes, not {content.size}")
-            found[key] = {"value": content.name}
-        if strange := found.keys() - set(group.keys):
-            raise GuaranteeViolation(f"{min(strange)} is listed but was never written")
-        return {"succeeded": True, "results": [found.get(key) for key in group.keys]}
+            if element.child_text("Size") != str(content.size):
+                raise GuaranteeViolation(f"{key} is listed with {element.child_text('Size')} bytes, not {content.size}")
+            listed[key] = {"value": content.name}
+        if unexpected := listed.keys() - set(group.keys):
+            raise GuaranteeViolation(f"{min(unexpected)} is listed but was never written")
+        return {"succeeded": True, "results": [listed.get(key) for key in group.keys]}
 
     async def _upload(self, group: KeyGroup, key: str) -> None:
         """Performs a multipart upload, and completes or aborts it."""
@@ -319,7 +326,7 @@ class ObjectsClient:
             for number, part in enumerate(content.parts, 1):
                 reply = await self._request("PUT", f"/{key}?partNumber={number}&uploadId={upload}", part)
                 self._check_etag(reply, etag(part), f"part {number} of {content.name}")
-            if source.random() < 0.3:
+            if source.random() < ABORT_PROBABILITY:
                 await self._request("DELETE", f"/{key}?uploadId={upload}")
                 if source.random() < 0.5:
                     return
@@ -361,10 +368,10 @@ class ObjectsClient:
             raise GuaranteeViolation(f"{what} was stored as {etag_of(reply)} instead of {tag}")
 
 
-async def _retry_until_success(ask: Callable[[], Awaitable[bool]]) -> bool:
-    """Calls `ask` until it returns True, at most ATTEMPTS_MAX times. Returns whether an attempt succeeded."""
+async def _retry_until_success(attempt: Callable[[], Awaitable[bool]]) -> bool:
+    """Calls `attempt` until it returns True, at most ATTEMPTS_MAX times. Returns whether it succeeded."""
     for _ in range(ATTEMPTS_MAX):
-        if await ask():
+        if await attempt():
             return True
         await asyncio.sleep(RETRY_DELAY_S)
     return False

@@ -17,13 +17,13 @@ PART_BYTES_MIN = 16 << 20
 """The minimum part size in bytes. Larger objects use multipart uploads, which a later run can resume."""
 PARTS_MAX = 9_000
 """Maximum number of parts in a multipart copy, below S3's limit of 10,000."""
-_STEPS = 1 << 20
+_ETAG_HASH_VALUES = 1 << 20
 SOURCE_PART_BYTES_MAX = 64 << 20
 """Maximum source part size that a copy preserves. Larger parts are split, as parts are held in memory."""
 COPY_ATTEMPTS_MAX = 4
 """Maximum attempts to copy an object that is being overwritten."""
 OFF_LOOP_BYTES = 64 * 1024
-_KEPT = (
+_PRESERVED_HEADERS = (
     "cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires",
     "x-amz-website-redirect-location",
 )  # fmt: skip
@@ -64,21 +64,25 @@ class Copier:
         is_newer = source.modified_s > target.modified_s
         if by_time:
             return not is_newer
-        if source.etag != target.etag and not (
-            await _part_size_encodes_etag(self._target, target, source.etag)
-            or await _part_size_encodes_etag(
-                self._source, source, target.etag
-            )  # The source is itself a copy of the target.
-        ):
+        if not await self._have_same_data(source, target):
             # If a multipart source was copied in one request, only the times can be compared.
             return not is_newer and is_multipart(source.etag) and not is_multipart(target.etag)
         # The data is the same. A change of headers always updates the modification time.
         return not is_newer or await self._have_same_headers(source.key)
 
+    async def _have_same_data(self, source: ListedObject, target: ListedObject) -> bool:
+        """Returns whether the ETags or the part sizes show that one object is a copy of the other."""
+        if source.etag == target.etag:
+            return True
+        if await _part_size_encodes_etag(self._target, target, source.etag):
+            return True
+        # The source can itself be a copy of the target.
+        return await _part_size_encodes_etag(self._source, source, target.etag)
+
     async def _have_same_headers(self, key: str) -> bool:
-        return _preserved_headers(await _head_object(self._source, key)) == _preserved_headers(
-            await _head_object(self._target, key)
-        )
+        source_headers = await _head_object(self._source, key)
+        target_headers = await _head_object(self._target, key)
+        return _preserved_headers(source_headers) == _preserved_headers(target_headers)
 
     async def copy(self, listed: ListedObject) -> None:
         """Copies one object from the mirror's source to its target. Raises StoreError."""
@@ -98,10 +102,9 @@ class Copier:
     async def _plan_parts(self, listed: ListedObject) -> _PartPlan | None:
         """Returns the part layout for a multipart copy, or None if the object is sent in one request."""
         if is_multipart(listed.etag):
-            size = await _first_part_size(self._source, listed.key)
-            count = listed.etag.rpartition("-")[2]
-            if 0 < size <= SOURCE_PART_BYTES_MAX and str(-(-listed.size // size)) == count:
-                return _PartPlan(size, matches_source=True)
+            part_bytes = await _first_part_size(self._source, listed.key)
+            if 0 < part_bytes <= SOURCE_PART_BYTES_MAX and _etag_matches_part_size(listed, part_bytes):
+                return _PartPlan(part_bytes, matches_source=True)
         if listed.size <= PART_BYTES_MIN:
             return None
         return _PartPlan(etag_derived_part_size(listed.size, listed.etag), matches_source=False)
@@ -120,25 +123,27 @@ class Copier:
         async with self._transfers, self._memory.reserve(listed.size):
             body, received = await self._download_range(listed, 0, listed.size)
             is_encrypted = any(name.startswith("x-amz-server-side-encryption") for name in received)
-            if not is_encrypted and not is_multipart(listed.etag) and await _md5(body) != listed.etag:
+            etag_is_md5 = not is_encrypted and not is_multipart(listed.etag)
+            if etag_is_md5 and await _md5(body) != listed.etag:
                 raise StoreError("the downloaded data does not match its ETag")
             headers = await self._target_headers(listed.key, received)
             key = self._target.prefix + listed.key
             await self._send_with_tags(headers, lambda: self._target.bucket.put(key, body, headers))
 
     async def _target_headers(self, key: str, headers: Mapping[str, str]) -> dict[str, str]:
-        kept = _preserved_headers(headers)
+        preserved = _preserved_headers(headers)
         if self._target_has_tags and headers.get("x-amz-tagging-count", "0") != "0":
-            kept[_TAGS] = urlencode(await self._source.bucket.get_object_tags(self._source.prefix + key))
-        return kept
+            preserved[_TAGS] = urlencode(await self._source.bucket.get_object_tags(self._source.prefix + key))
+        return preserved
 
     async def _send_with_tags(self, headers: dict[str, str], send: Callable[[], Awaitable[ResultT]]) -> ResultT:
         """Sends a request, and repeats it without tags if the target does not implement them."""
         try:
             return await send()
         except StoreError as error:
-            if error.code != "NotImplemented" or headers.pop(_TAGS, None) is None:
+            if error.code != "NotImplemented" or _TAGS not in headers:
                 raise
+            del headers[_TAGS]
             self._target_has_tags = False
             return await send()
 
@@ -158,19 +163,22 @@ class Copier:
         self, listed: ListedObject, plan: _PartPlan
     ) -> tuple[str | None, dict[int, UploadedPart]]:
         """Returns the ID and parts of the interrupted upload that best fits `plan`, or (None, {}) if none fits."""
-        best: tuple[str | None, dict[int, UploadedPart]] = None, {}
+        best_upload: str | None = None
+        best_parts: dict[int, UploadedPart] = {}
         bucket = self._target.bucket
         key = self._target.prefix + listed.key
         sizes = {number: end - start for number, start, end in _part_ranges(listed.size, plan.part_bytes)}
         try:
             for upload in await bucket.list_uploads(key):
                 parts = await bucket.list_parts(key, upload)
-                if len(parts) > len(best[1]) and all(sizes.get(number) == part.size for number, part in parts.items()):
-                    best = upload, parts
+                fits_plan = all(sizes.get(number) == part.size for number, part in parts.items())
+                if fits_plan and len(parts) > len(best_parts):
+                    best_upload = upload
+                    best_parts = parts
         except StoreError as error:
             if error.status not in _OPTIONAL_REQUEST_STATUSES:
                 raise
-        return best
+        return best_upload, best_parts
 
     async def _send_parts(
         self, listed: ListedObject, plan: _PartPlan, upload: str, parts: dict[int, UploadedPart]
@@ -179,18 +187,20 @@ class Copier:
         bucket = self._target.bucket
         key = self._target.prefix + listed.key
         is_resumed = bool(parts)
-        missing = iter([part for part in _part_ranges(listed.size, plan.part_bytes) if part[0] not in parts])
+        ranges = _part_ranges(listed.size, plan.part_bytes)
+        # The tasks share this iterator, so each part is sent once.
+        missing = iter([(number, start, end) for number, start, end in ranges if number not in parts])
 
         async def upload_missing_parts() -> None:
             for number, start, end in missing:
                 async with self._transfers, self._memory.reserve(end - start):
-                    parts[number] = await bucket.upload_part(
-                        key, upload, number, (await self._download_range(listed, start, end)).body
-                    )
+                    download = await self._download_range(listed, start, end)
+                    parts[number] = await bucket.upload_part(key, upload, number, download.body)
+                    del download  # Frees the data before its memory reservation ends.
 
         try:
             async with TaskScope("parts") as scope:
-                for number in range(min(self._jobs, -(-listed.size // plan.part_bytes))):
+                for number in range(min(self._jobs, _divide_rounding_up(listed.size, plan.part_bytes))):
                     scope.spawn(upload_missing_parts(), name=str(number))
         except ExceptionGroup as group:
             failure = next((error for error in group.exceptions if isinstance(error, StoreError)), None)
@@ -207,8 +217,9 @@ def etag_derived_part_size(size: int, etag: str) -> int:
     The size encodes a hash of the ETag, so existing parts and completed copies identify their source version without
     any other state. One in a million other versions has the same part size.
     """
-    mark = int.from_bytes(sha256(etag.encode()).digest()[:4], "big") % _STEPS
-    return max(PART_BYTES_MIN, -(-size // PARTS_MAX)) + mark
+    etag_hash = int.from_bytes(sha256(etag.encode()).digest()[:4], "big") % _ETAG_HASH_VALUES
+    base_bytes = max(PART_BYTES_MIN, _divide_rounding_up(size, PARTS_MAX))
+    return base_bytes + etag_hash
 
 
 def is_multipart(etag: str) -> bool:
@@ -216,10 +227,20 @@ def is_multipart(etag: str) -> bool:
     return "-" in etag
 
 
+def _divide_rounding_up(dividend: int, divisor: int) -> int:
+    return (dividend + divisor - 1) // divisor
+
+
+def _etag_matches_part_size(listed: ListedObject, part_bytes: int) -> bool:
+    """Returns whether the part count in an object's multipart ETag is the one that parts of `part_bytes` yield."""
+    _, _, part_count = listed.etag.rpartition("-")
+    return part_count == str(_divide_rounding_up(listed.size, part_bytes))
+
+
 async def _part_size_encodes_etag(location: Location, copy: ListedObject, etag: str) -> bool:
     """Returns whether `copy` was uploaded with the part size that encodes `etag`, the source object's ETag."""
     size = etag_derived_part_size(copy.size, etag)
-    if not is_multipart(copy.etag) or copy.etag.rpartition("-")[2] != str(-(-copy.size // size)):
+    if not is_multipart(copy.etag) or not _etag_matches_part_size(copy, size):
         return False
     return await _first_part_size(location, copy.key) == size
 
@@ -239,7 +260,7 @@ async def _head_object(location: Location, key: str) -> dict[str, str]:
 
 
 def _preserved_headers(headers: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in headers.items() if name in _KEPT or name.startswith(_META)}
+    return {name: value for name, value in headers.items() if name in _PRESERVED_HEADERS or name.startswith(_META)}
 
 
 def _part_ranges(size: int, part_bytes: int) -> Iterator[tuple[int, int, int]]:

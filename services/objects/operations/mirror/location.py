@@ -46,16 +46,16 @@ class Location(NamedTuple):
 
     async def list_objects(self) -> AsyncGenerator[ListedObject, None]:
         """Yields all objects in key order, with the prefix removed from their keys. Raises OperatorError."""
-        last = ""
+        last_key = ""
         url = f"{self.bucket.endpoint}/{self.bucket.name}"
         try:
             async with aclosing(self.bucket.list_objects(self.prefix)) as listing:
-                async for each in listing:
+                async for listed in listing:
                     # Merging unsorted listings would report existing objects as missing.
-                    if each.key <= last:
+                    if listed.key <= last_key:
                         raise OperatorError(f"cannot list {url}: the store does not return keys in sorted order")
-                    last = each.key
-                    yield each._replace(key=each.key.removeprefix(self.prefix))
+                    last_key = listed.key
+                    yield listed._replace(key=listed.key.removeprefix(self.prefix))
         except StoreError as error:
             raise OperatorError(f"cannot list {url}: {error}") from error
 
@@ -79,9 +79,12 @@ def _resolve_address(address: str, key: str | None, data_dir: str) -> tuple[Stor
     """Returns the store's configuration, the bucket and the prefix. Raises OperatorError, StoreConfigError."""
     if is_s3_url(address):
         bucket, prefix = split_bucket(address, address[len(SCHEME) :])
-        if variable := next(filter(os.environ.get, ENDPOINT_VARIABLES), None):
-            check_given_address(data_dir, "objects", variable, os.environ[variable])
-        config = config_from_shell() if variable else config_from_variables(cluster_s3_variables(data_dir))
+        endpoint_variable = next((name for name in ENDPOINT_VARIABLES if os.environ.get(name)), None)
+        if endpoint_variable:
+            check_given_address(data_dir, "objects", endpoint_variable, os.environ[endpoint_variable])
+            config = config_from_shell()
+        else:
+            config = config_from_variables(cluster_s3_variables(data_dir))
     else:
         try:
             url = parse_url(address)
@@ -91,9 +94,8 @@ def _resolve_address(address: str, key: str | None, data_dir: str) -> tuple[Stor
         if key and len(parts) not in (2, 3):
             raise OperatorError(f"the key for {url.authority} must be ID:SECRET or ID:SECRET:TOKEN", code=2)
         bucket, prefix = split_bucket(address, unquote(url.target[1:]))
-        config = StoreConfig(
-            url._replace(target="/"), Credentials(*parts) if parts else None, ca_file=_ca_file(data_dir)
-        )
+        credentials = Credentials(*parts) if parts else None
+        config = StoreConfig(url._replace(target="/"), credentials, ca_file=_ca_file(data_dir))
     return config, bucket, prefix
 
 

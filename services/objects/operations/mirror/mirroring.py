@@ -77,19 +77,20 @@ class MirrorRun:
         self._pairs: asyncio.Queue[_Pair | None] = asyncio.Queue(4 * options.jobs)
         """The workers' queue of (source object, target object with the same key) pairs. None stops one worker."""
         self._has_missed_objects = False
+        """Whether a copy has failed for a reason other than the deletion of its source."""
         self.totals = MirrorTotals()
 
     async def run(self) -> MirrorTotals:
         """Mirrors all objects and returns totals. Raises OperatorError if a listing or too many objects fail."""
         try:
             async with TaskScope("mirror") as scope:
-                showing = scope.spawn(self._show_progress(), name="progress")
+                progress_task = scope.spawn(self._show_progress(), name="progress")
                 workers = [scope.spawn(self._copy_worker(), name=str(number)) for number in range(self._options.jobs)]
-                with tempfile.TemporaryFile("w+", encoding="ascii") as surplus:
-                    await self._compare_listings(surplus)
+                with tempfile.TemporaryFile("w+", encoding="ascii") as extra_keys:
+                    await self._compare_listings(extra_keys)
                     await asyncio.gather(*workers)
-                    await self._delete_extra_objects(surplus)
-                showing.cancel()
+                    await self._delete_extra_objects(extra_keys)
+                progress_task.cancel()
         except ExceptionGroup as group:
             raise group.exceptions[0] from None
         finally:
@@ -98,12 +99,13 @@ class MirrorRun:
             self.totals.seconds = round(self._clock.monotonic_s() - self._began_s, 3)
         return self.totals
 
-    async def _compare_listings(self, surplus: IO[str]) -> None:
-        """Queues source objects for the workers. With `--delete`, writes target-only keys to the file `surplus`."""
+    async def _compare_listings(self, extra_keys: IO[str]) -> None:
+        """Queues source objects for the workers. With `--delete`, writes target-only keys to the file `extra_keys`."""
         if self._options.deletes:
             async with aclosing(self._source.list_objects()) as objects:
                 # An empty key is the folder marker of the prefix itself.
-                if not await anext((each.key async for each in objects if each.key), None):
+                first_key = await anext((listed.key async for listed in objects if listed.key), None)
+                if first_key is None:
                     raise OperatorError("SOURCE has no objects: --delete would empty TARGET")
         async for source, target in merge_listings(self._source.list_objects(), self._target.list_objects()):
             if source is not None:
@@ -111,36 +113,37 @@ class MirrorRun:
                 if self._target.prefix + source.key:
                     await self._pairs.put((source, target))
             elif target is not None and self._options.deletes:
-                print(json.dumps(target.key), file=surplus)
+                print(json.dumps(target.key), file=extra_keys)
         for _ in range(self._options.jobs):
             await self._pairs.put(None)
 
-    async def _delete_extra_objects(self, surplus: IO[str]) -> None:
+    async def _delete_extra_objects(self, extra_keys: IO[str]) -> None:
         """Deletes the objects that exist only in the target, unless a copy has failed.
 
         It runs last: a late page can reveal that a listing is invalid, and an object that could not be copied may have
         been renamed in the source, so that the target has its data only under the old key.
         """
-        if self._has_missed_objects and surplus.tell():
+        if self._has_missed_objects and extra_keys.tell():
             show_status("")
             print_error("warning: nothing is deleted from TARGET, because some objects were not copied")
             return
-        surplus.seek(0)
-        while keys := [json.loads(line) for line in islice(surplus, DELETED_MAX)]:
+        extra_keys.seek(0)
+        while keys := [json.loads(line) for line in islice(extra_keys, DELETED_MAX)]:
             await self._delete(keys)
 
     async def _copy_worker(self) -> None:
         while (pair := await self._pairs.get()) is not None:
             source, target = pair
             try:
-                is_same = target is not None and await self._copier.is_up_to_date(
-                    source, target, by_time=self._options.by_time
-                )
+                is_same = False
+                if target is not None:
+                    is_same = await self._copier.is_up_to_date(source, target, by_time=self._options.by_time)
                 if not is_same and not self._options.is_dry_run:
                     await self._copier.copy(source)
             except StoreError as error:
                 # Objects that are deleted from a busy source during each run must not prevent `--delete` forever.
-                self._has_missed_objects |= error.code not in ("NoSuchKey", "404")
+                if error.code not in ("NoSuchKey", "404"):
+                    self._has_missed_objects = True
                 self._record_failure(source.key, str(error))
                 continue
             if is_same:
@@ -167,11 +170,11 @@ class MirrorRun:
                 self.totals.deleted += 1
                 self._print_action("delete", key)
 
-    def _print_action(self, did: str, key: str, **more: object) -> None:
+    def _print_action(self, action: str, key: str, **details: object) -> None:
         if self._options.as_json:
-            print(json.dumps({"did": did, "key": key, **more}))
+            print(json.dumps({"did": action, "key": key, **details}))
         elif self._options.is_dry_run:
-            print(f"would {did} {escape_unprintable(key)}")
+            print(f"would {action} {escape_unprintable(key)}")
 
     def _record_failure(self, key: str, reason: str) -> None:
         show_status("")
@@ -187,32 +190,32 @@ class MirrorRun:
         self.totals.copied_bytes += size
 
     async def _show_progress(self) -> None:
-        before = 0
+        previous_bytes = 0
         while True:
             await asyncio.sleep(SHOW_S)
-            now = self.totals.copied_bytes
-            show_status(f"{format_size((now - before) / SHOW_S)}/s: {self.totals}")
-            before = now
+            copied_bytes = self.totals.copied_bytes
+            show_status(f"{format_size((copied_bytes - previous_bytes) / SHOW_S)}/s: {self.totals}")
+            previous_bytes = copied_bytes
 
 
 async def merge_listings(
     source: AsyncIterator[ListedObject], target: AsyncIterator[ListedObject]
 ) -> AsyncIterator[tuple[ListedObject | None, ListedObject | None]]:
     """Merges two sorted listings. Yields each key once, with None for the side that does not have it."""
-    ours = await anext(source, None)
-    theirs = await anext(target, None)
-    while ours is not None or theirs is not None:
+    next_source = await anext(source, None)
+    next_target = await anext(target, None)
+    while next_source is not None or next_target is not None:
         # Strings compare by code points, which is the order of their bytes in UTF-8.
-        if theirs is None or (ours is not None and ours.key < theirs.key):
-            yield ours, None
-            ours = await anext(source, None)
-        elif ours is None or theirs.key < ours.key:
-            yield None, theirs
-            theirs = await anext(target, None)
+        if next_target is None or (next_source is not None and next_source.key < next_target.key):
+            yield next_source, None
+            next_source = await anext(source, None)
+        elif next_source is None or next_target.key < next_source.key:
+            yield None, next_target
+            next_target = await anext(target, None)
         else:
-            yield ours, theirs
-            ours = await anext(source, None)
-            theirs = await anext(target, None)
+            yield next_source, next_target
+            next_source = await anext(source, None)
+            next_target = await anext(target, None)
 
 
 def print_totals(totals: MirrorTotals, options: MirrorOptions) -> int:
