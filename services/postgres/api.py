@@ -38,10 +38,12 @@ class PostgresApi(PostgresServicer):
 
     def __init__(self, config: PostgresConfig, routing: Routing, instance: Instance) -> None:
         self._node = config.node
-        self._members = sorted({config.node, *(each.partition("=")[0] for each in config.postgres.members)})
+        member_names = [member.partition("=")[0] for member in config.postgres.members]
+        self._members = sorted({config.node, *member_names})
         self._routing = routing
         self._instance = instance
         self._databases: list[Any] = []
+        """The rows of the latest sample, or none if it failed."""
         self._querying = asyncio.Lock()
         """Limits the node to one of the server's connection slots."""
 
@@ -85,6 +87,7 @@ class PostgresApi(PostgresServicer):
             yield family
 
     def _role_of(self, member: str) -> str:
+        """Returns `primary`, `replica`, or an empty string if the member is unavailable."""
         roles = self._routing.roles
         if member == roles.primary:
             return "primary"
@@ -100,8 +103,10 @@ class PostgresApi(PostgresServicer):
         except CONNECTION_ERRORS as error:
             self._databases = []
             return str(error) or type(error).__name__
-        # A name has the encoding of the session that created it.
-        self._databases = [
-            dict(row) | {key: row[key].decode(errors="backslashreplace") for key in ("name", "owner")} for row in rows
-        ]
+        databases = [dict(row) for row in rows]
+        for database in databases:
+            for column in ("name", "owner"):
+                # A name has the encoding of the session that created it.
+                database[column] = database[column].decode(errors="backslashreplace")
+        self._databases = databases
         return ""

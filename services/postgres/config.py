@@ -39,11 +39,27 @@ _NEXT_PARAMETER = re.compile(
     re.IGNORECASE,
 )
 """A comma before the name of a parameter. Only the listed names consist of one word."""
+_DIRECTORY_OPTION = re.compile("-[DX]|--(pg|wald)")
+"""The start of an option of `initdb` that sets the data directory or the WAL directory."""
 
 
 def _split_parameters(item: str) -> list[str]:
     """Returns the parameters of one item, which can be a comma-separated list as in `--set`."""
     return [item] if _FREE_TEXT.match(item) else _NEXT_PARAMETER.split(item.strip())
+
+
+def _check_patroni_parameter(name: str, value: str) -> None:
+    """Raises ValueError if Patroni would replace the value of a server parameter."""
+    if name in PATRONI_MINIMUMS:
+        minimum = PATRONI_MINIMUMS[name]
+        if not value.isdecimal() or int(value) < minimum:
+            raise ValueError(f"postgres.parameters: with several members, {name} must be at least {minimum}")
+    if name in PATRONI_VALUES:
+        pattern, description = PATRONI_VALUES[name]
+        if not re.fullmatch(pattern, value.lower()):
+            raise ValueError(f"postgres.parameters: with several members, {name} must be {description}")
+    if PATRONI_MANAGED.fullmatch(name):
+        raise ValueError(f"postgres.parameters: with several members, Patroni manages {name}; remove it")
 
 
 class PostgresSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -94,17 +110,13 @@ class PostgresSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ValueError(f"postgres.parameters cannot set {name}, which Orrery manages")
         if len(self.members) > 1:
             for name, value in self.parameter_values.items():
-                if (least := PATRONI_MINIMUMS.get(name)) and not (value.isdecimal() and int(value) >= least):
-                    raise ValueError(f"postgres.parameters: with several members, {name} must be at least {least}")
-                if (valid := PATRONI_VALUES.get(name)) and not re.fullmatch(valid[0], value.lower()):
-                    raise ValueError(f"postgres.parameters: with several members, {name} must be {valid[1]}")
-                if PATRONI_MANAGED.fullmatch(name):
-                    raise ValueError(f"postgres.parameters: with several members, Patroni manages {name}; remove it")
+                _check_patroni_parameter(name, value)
         if max(len(self.user.encode()), len(self.database.encode())) > 63:
             raise ValueError("postgres.user and postgres.database can have at most 63 bytes")
-        if len(self.members) > 1 and any(each.startswith(("-c", "--set")) for each in self.initdb_options):
+        sets_parameters = any(option.startswith(("-c", "--set")) for option in self.initdb_options)
+        if len(self.members) > 1 and sets_parameters:
             raise ValueError("postgres.initdb_options: with several members, use postgres.parameters instead of --set")
-        for option in filter(re.compile("-[DX]|--(pg|wald)").match, self.initdb_options):
+        for option in filter(_DIRECTORY_OPTION.match, self.initdb_options):
             raise ValueError(f"postgres.initdb_options cannot have {option}: all files are in the node's directory")
 
     @property
@@ -122,8 +134,9 @@ class PostgresSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         name = ""
         for item in chain.from_iterable(map(_split_parameters, self.parameters)):
             if match := re.fullmatch(r"([A-Za-z_][\w.]{0,200}) ?=(.*)", item, re.DOTALL):
-                name = match[1].lower()
-                values[name] = match[2] if _FREE_TEXT.match(item) else match[2].strip()
+                raw_name, value = match.groups()
+                name = raw_name.lower()
+                values[name] = value if _FREE_TEXT.match(item) else value.strip()
             elif name:
                 values[name] += f",{item}"
             else:
@@ -142,7 +155,10 @@ class PostgresConfig(ServiceConfig, frozen=True, forbid_unknown_fields=True):
     @property
     def endpoints(self) -> dict[str, str]:
         address = self.postgres.advertise or self.postgres.listen
-        others = self.postgres.replica_listen, self.postgres.api_listen
-        replica, api = (join_address(split_address(address)[0], split_address(each)[1]) for each in others)
+        host, _ = split_address(address)
+        _, replica_port = split_address(self.postgres.replica_listen)
+        _, api_port = split_address(self.postgres.api_listen)
+        replica = join_address(host, replica_port)
+        api = join_address(host, api_port)
         # The gateway finds a service's JSON API under the name `grpc`.
         return {"postgres": address, "replica": replica, "api": api, "grpc": api}

@@ -106,10 +106,12 @@ class _StatementResult(Struct):
 
 async def _choose_client(context: CallContext) -> tuple[TextClient, SSLContext | None]:
     """Returns a client for the primary's node, or for any node during a failover. It needs `read` on the service."""
-    members = (await context.api.request("/v1/postgres/members"))["members"]
-    primary = next((each["name"] for each in members if each.get("role") == "primary"), "")
-    if (node := min(context.api.live_nodes(), key=lambda each: each.name != primary, default=None)) is None:
+    response = await context.api.request("/v1/postgres/members")
+    primary = next((member["name"] for member in response["members"] if member.get("role") == "primary"), "")
+    nodes = list(context.api.live_nodes())
+    if not nodes:
         raise HttpError(503, "no process of postgres is running")
+    node = next((node for node in nodes if node.name == primary), nodes[0])
     tls = None
     if files := node.client_certificate:
         tls = TlsFiles(TlsSection(files.certificate, files.key, files.ca)).new_context("postgresql", is_server=False)
@@ -121,12 +123,13 @@ async def _session(
     context: CallContext, login: Login, timeout_s: int = CATALOG_TIMEOUT_S, statement_id: str = ""
 ) -> AsyncIterator[TextClient]:
     """Yields a session, and converts its errors to HttpError."""
-    if not all(0 < len(each) <= LOGIN_CHARACTERS_MAX and "\0" not in each for each in msgspec.structs.astuple(login)):
-        raise HttpError(
-            400, f"the user, the password and the database must have 1 to {LOGIN_CHARACTERS_MAX} characters"
-        )
+    for text in msgspec.structs.astuple(login):
+        if not 0 < len(text) <= LOGIN_CHARACTERS_MAX or "\0" in text:
+            raise HttpError(
+                400, f"the user, the password and the database must have 1 to {LOGIN_CHARACTERS_MAX} characters"
+            )
     client, tls = await _choose_client(context)
-    key = statement_id or object()
+    key = statement_id or object()  # A session without an ID counts toward the limit, but no page can cancel it.
     if len(_sessions) >= SESSIONS_MAX or key in _sessions:
         raise HttpError(429, f"the console runs at most {SESSIONS_MAX} statements at a time; try again later")
     _sessions[key] = client
@@ -135,7 +138,8 @@ async def _session(
             await client.connect(login, tls, timeout_s)
             yield client
     except ServerError as error:
-        raise HttpError(403 if error.sqlstate.startswith(("28", "42501")) else 400, str(error)) from None
+        is_denied = error.sqlstate.startswith(("28", "42501"))  # Invalid authorization, or insufficient privilege.
+        raise HttpError(403 if is_denied else 400, str(error)) from None
     except EOFError:
         raise HttpError(503, "the server closed the connection; a change may or may not have been committed") from None
     except TimeoutError:
@@ -160,31 +164,45 @@ async def _catalog_session(context: CallContext, login: Login) -> AsyncIterator[
 async def _list_relations(context: CallContext, asked: _ListRelations) -> ListPage[_Relation]:
     schema, _, name = asked.cursor.partition("\0")
     async with _catalog_session(context, asked.login) as client:
-        found = await client.execute(_LIST_RELATIONS, (schema, name, asked.contains, str(asked.limit + 1)))
-    rows = [_Relation(*each) for each in found.texts()]
-    return ListPage(rows[: asked.limit], f"{rows[-1].schema}\0{rows[-1].name}" if len(rows) > asked.limit else "")
+        result = await client.execute(_LIST_RELATIONS, (schema, name, asked.contains, str(asked.limit + 1)))
+    relations = [_Relation(*row) for row in result.texts()]
+    next_cursor = ""
+    if len(relations) > asked.limit:
+        first_of_next_page = relations[-1]
+        next_cursor = f"{first_of_next_page.schema}\0{first_of_next_page.name}"
+    return ListPage(relations[: asked.limit], next_cursor)
 
 
 async def _describe_relation(context: CallContext, asked: _DescribeRelation) -> dict[str, object]:
     async with _catalog_session(context, asked.login) as client:
-        if not (found := (await client.execute(_DESCRIBE_RELATION, [asked.oid])).texts()):
+        result = await client.execute(_DESCRIBE_RELATION, [asked.oid])
+        rows = result.texts()
+        if not rows:
             raise HttpError(404, "the table does not exist in this database")
         parts = {name: await client.execute(sql, [asked.oid]) for name, sql in _PARTS.items()}
-    cells = [cell for part in parts.values() for row in part.rows for cell in row if cell]
     return {
-        **dict(zip(("schema", "name", "owner", "estimated_rows"), found[0], strict=True)),
+        **dict(zip(("schema", "name", "owner", "estimated_rows"), rows[0], strict=True)),
         **{name: part.texts() for name, part in parts.items()},
-        "is_cut": any(part.is_cut for part in parts.values()) or any(len(each.data) < each.size for each in cells),
+        "is_cut": any(_is_truncated(part) for part in parts.values()),
     }
 
 
+def _is_truncated(result: Result) -> bool:
+    """Returns whether a result lacks rows, or the end of a value."""
+    cells = [cell for row in result.rows for cell in row if cell]
+    return result.is_cut or any(len(cell.data) < cell.size for cell in cells)
+
+
 async def _name_columns(client: TextClient, result: Result) -> list[_Column]:
+    """Returns a result's columns with the names of their types."""
     if not result.columns:
         return []
     types = list({(oid, modifier) for _, oid, modifier in result.columns})
-    arrays = ["{" + ",".join(str(each[at]) for each in types) + "}" for at in range(2)]
-    names = dict(zip(types, (await client.execute(_NAME_TYPES, arrays)).texts(), strict=False))
-    return [_Column(name, names.get((oid, modifier), [""])[0]) for name, oid, modifier in result.columns]
+    oids = ",".join(str(oid) for oid, _ in types)
+    modifiers = ",".join(str(modifier) for _, modifier in types)
+    formatted = await client.execute(_NAME_TYPES, ["{" + oids + "}", "{" + modifiers + "}"])
+    type_names = dict(zip(types, [row[0] for row in formatted.texts()], strict=False))
+    return [_Column(name, type_names.get((oid, modifier), "")) for name, oid, modifier in result.columns]
 
 
 def _reject_session_change(change: str) -> HttpError:
@@ -211,7 +229,8 @@ async def _read(context: CallContext, asked: _Statement) -> _StatementResult:
             raise
         # A read-only transaction permits some changes, which the rollback would discard silently.
         assigned = await client.execute("SELECT pg_catalog.pg_current_xact_id_if_assigned()")
-        if assigned.rows[0][0] is not None or "pg_notify" in asked.sql.lower():
+        transaction_id = assigned.rows[0][0]
+        if transaction_id is not None or "pg_notify" in asked.sql.lower():
             return _StatementResult(summary="the statement needs a commit", is_write=True)
         if change := await baseline.find_change():
             raise _reject_session_change(change)

@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import stat
 import subprocess
 import tempfile
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
@@ -22,21 +23,34 @@ _DECOMPRESSORS = {".gz": "gzip", ".xz": "xz", ".zst": "zstd"}
 _REPORT_LINE = (
     """set -E; trap '[[ $- != *e* || -z $BASH_SOURCE ]] || echo "${BASH_SOURCE##*/}:$LINENO: failed" >&2' ERR"""
 )
+"""A Bash trap that prints the file and line of a command that fails under `set -e`."""
 _RUN_SCRIPT = f"""set -eo pipefail; docker_process_sql() {{ psql {" ".join(PSQL_OPTIONS)} "$@"; }}
 psql=(docker_process_sql); if [ -x "$0" ]; then "$0"; else . "$0"; fi"""
+"""A Bash script that defines the image's SQL functions, and then executes or sources the file `$0`."""
 _PORT = re.compile(rb"""((?:\s-p|PORT|(?<![a-z])port)(?:[ =]|:[-=])?["']?|(?:localhost|127\.0\.0\.1|HOST\}?):)5432\b""")
+"""The default port in an option, a variable or a local address. Group 1 is the text before the number."""
 _ROLE_OR_COMMENT = re.compile(
     r"(?i)(?<![^\s;])(?:--|#)(?:[ \t]|CREATE|ALTER).*|(?<!\S)/\*\s(?>[^*]|\*(?!/))*+|"
     r"\b(?:CREATE|ALTER)\s++(?:USER|ROLE)\s++((?>(?!\b(?:CREATE|ALTER)\s)[^;'])++(?>'[^'\n]*+')*+)"
 )
+"""A comment, or a CREATE or ALTER statement for a role. Group 1 is the statement from the role's name on."""
 _PASSWORD = re.compile(r"""(?i)(?:\\?"([^"\\]++)\\?"|([\w${}]++))[^']*?\bPASSWORD\s++'((?>[^'\n]|'')++)[']""")
+"""A role's name and password. The groups are the name if quoted, the name if unquoted, and the password."""
 
 
 def find_passwords(script: str, variables: Mapping[str, str]) -> dict[str, str]:
     """Returns the last password that a script's text gives each role, after substituting the shell's variables."""
-    matches = [match.groups("") for each in _ROLE_OR_COMMENT.findall(script) if (match := _PASSWORD.match(each))]
-    found = [[Template(each).safe_substitute(variables) if variables else each for each in row] for row in matches]
-    return {quoted or plain.lower(): password.replace("''", "'") for quoted, plain, password in found}
+    passwords = {}
+    for statement in _ROLE_OR_COMMENT.findall(script):
+        match = _PASSWORD.match(statement)
+        if match is None:
+            continue
+        groups = list(match.groups(""))
+        if variables:
+            groups = [Template(group).safe_substitute(variables) for group in groups]
+        quoted_role, unquoted_role, password = groups
+        passwords[quoted_role or unquoted_role.lower()] = password.replace("''", "'")
+    return passwords
 
 
 def sort_key(name: str) -> tuple[str, str]:
@@ -53,7 +67,10 @@ def list_init_files(entries: Sequence[str]) -> list[Path]:
             names = sorted(os.listdir(entry), key=sort_key) if entry.is_dir() else []  # noqa: PTH208
         except OSError as error:
             raise ValueError(f"init: cannot read {entry}: {error.strerror}") from error
-        files += [entry / name for name in names if not name.startswith(".")] if entry.is_dir() else [entry]
+        if entry.is_dir():
+            files += [entry / name for name in names if not name.startswith(".")]
+        else:
+            files.append(entry)
     return files
 
 
@@ -68,52 +85,74 @@ def copy_init_files(
     folder = Path(tempfile.mkdtemp(dir=scratch))
     files = list_init_files(entries)
 
-    def correct(text: bytes, file: Path) -> bytes:
-        is_utf16 = text.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
-        text = decode_text(text, str(file)).encode() if is_utf16 else text.removeprefix(BOM_UTF8)
-        text = text if b"\n" in text else text.replace(b"\r", b"\n")
-        if file.suffix == ".sh":
-            text = _PORT.sub(lambda old: old[1] + variables["PGPORT"].encode(), re.sub(rb"\r\n?", b"\n", text))
-        return text.replace(MOUNT_POINT.encode(), bytes(folder))
+    def adapt(text: bytes, file: Path) -> bytes:
+        return _adapt_script(text, file, folder, variables)
 
     def copy(source: str | Path, target: str | Path) -> None:
         shutil.copy(source, target)
-        Path(target).chmod(0o644 | Path(source).stat().st_mode & 0o100)
+        executable_bit = Path(source).stat().st_mode & stat.S_IXUSR
+        Path(target).chmod(0o644 | executable_bit)
         if Path(source).suffix in (".sh", ".sql"):
-            Path(target).write_bytes(correct(Path(source).read_bytes(), Path(source)))
+            Path(target).write_bytes(adapt(Path(source).read_bytes(), Path(source)))
 
-    scripts = [(file, correct(_read(file), file)) for file in files if file.name.endswith(SUFFIXES) and file.is_file()]
+    scripts = [(file, adapt(_read(file), file)) for file in files if file.name.endswith(SUFFIXES) and file.is_file()]
     for file in files:
-        if not file.name.endswith(SUFFIXES) and (file.name.lower().endswith(SUFFIXES) or not scripts):
+        may_be_misnamed = file.name.lower().endswith(SUFFIXES) or not scripts
+        if not file.name.endswith(SUFFIXES) and may_be_misnamed:
             print_error(f"warning: {file} does not run, because its name ends with none of {', '.join(SUFFIXES)}")
         if file.is_file():
             copy(file, folder / file.name)
-        elif any(os.fsencode(file.name) in text for _, text in scripts):
+        elif any(os.fsencode(file.name) in text for _, text in scripts):  # A script mentions the directory.
             shutil.copytree(file, folder / file.name, copy_function=copy, dirs_exist_ok=True)
     for file, text in scripts:
         if b"\0" in text:  # psql would silently skip the rest of such a line.
             raise ValueError(
                 f"{file} is not text; save it as UTF-8, or load a binary dump with pg_restore in a .sh file"
             )
-    for each in (scratch, *(Path(path) for path, _, _ in os.walk(folder))):
-        each.chmod(0o711)
+    copied_directories = [Path(path) for path, _, _ in os.walk(folder)]
+    for directory in (scratch, *copied_directories):
+        directory.chmod(0o711)
     (folder / ".bash_env").write_text(_REPORT_LINE)
-    own = {"HOME": str(folder), "PSQLRC": os.devnull, "BASH_ENV": str(folder / ".bash_env")}
-    own |= {"PATH": f"{bin_dir}:{variables.get('PATH', os.defpath)}", "PGDATA": f"{os.devnull}/PGDATA-is-not-available"}
+    overrides = {
+        "HOME": str(folder),
+        "PSQLRC": os.devnull,
+        "BASH_ENV": str(folder / ".bash_env"),
+        "PATH": f"{bin_dir}:{variables.get('PATH', os.defpath)}",
+        "PGDATA": f"{os.devnull}/PGDATA-is-not-available",
+    }
     logins: dict[str, str] = {}
     for file, text in scripts:
         # The image trusts local connections, so a script can log in as any role without giving its password.
         logins |= find_passwords(text.decode(errors="replace"), variables if file.suffix == ".sh" else {})
-        environment = {**variables, **own, "PGPASSFILE": _write_password_file(folder, logins | dict(passwords))}
-        if len({*logins.values(), *passwords.values()}) > 1 and not re.search(rb"\$\{?PGPASSWORD", text):
+        password_file = _write_password_file(folder, logins | dict(passwords))
+        environment = {**variables, **overrides, "PGPASSFILE": password_file}
+        has_several_passwords = len({*logins.values(), *passwords.values()}) > 1
+        if has_several_passwords and not re.search(rb"\$\{?PGPASSWORD", text):
             del environment["PGPASSWORD"]  # It would override that file.
-        with file.open("rb") as original:  # Otherwise, psql uses the database's encoding.
-            environment["PGCLIENTENCODING"] = "UTF8" if original.read(2) in (BOM_UTF16_LE, BOM_UTF16_BE) else ""
+        with file.open("rb") as original:
+            was_utf16 = original.read(2) in (BOM_UTF16_LE, BOM_UTF16_BE)
+        environment["PGCLIENTENCODING"] = "UTF8" if was_utf16 else ""  # Otherwise, psql uses the database's encoding.
         copy(file, folder / file.name)  # Files of several directories can have the same name.
         (folder / file.name).write_bytes(text)
-        psql = [str(bin_dir / "psql"), *PSQL_OPTIONS, f"--output={os.devnull}", f"--file={file.name}"]
-        command = ["bash", "-c", _RUN_SCRIPT, f"./{file.name}"] if file.suffix == ".sh" else psql
-        yield Step(str(file), command, environment, folder)
+        yield Step(str(file), _script_command(file, bin_dir), environment, folder)
+
+
+def _adapt_script(text: bytes, file: Path, folder: Path, variables: Mapping[str, str]) -> bytes:
+    """Returns a script with its encoding and line endings fixed, and the image's port and MOUNT_POINT replaced."""
+    is_utf16 = text.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
+    text = decode_text(text, str(file)).encode() if is_utf16 else text.removeprefix(BOM_UTF8)
+    if b"\n" not in text:
+        text = text.replace(b"\r", b"\n")
+    if file.suffix == ".sh":
+        text = re.sub(rb"\r\n?", b"\n", text)
+        text = _PORT.sub(lambda match: match[1] + variables["PGPORT"].encode(), text)
+    return text.replace(MOUNT_POINT.encode(), bytes(folder))
+
+
+def _script_command(file: Path, bin_dir: Path) -> list[str]:
+    if file.suffix == ".sh":
+        return ["bash", "-c", _RUN_SCRIPT, f"./{file.name}"]
+    return [str(bin_dir / "psql"), *PSQL_OPTIONS, f"--output={os.devnull}", f"--file={file.name}"]
 
 
 def _write_password_file(folder: Path, passwords: Mapping[str, str]) -> str:

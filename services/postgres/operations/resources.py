@@ -50,7 +50,9 @@ def validate(resource: Resource) -> None:
     """Raises ValueError for a name that the server would reject or truncate, or for a missing init file."""
     names = [resource.name]
     if isinstance(resource, Database):
-        names += [*resource.extensions, *filter(None, [resource.owner])]
+        names += resource.extensions
+        if resource.owner:
+            names.append(resource.owner)
         list_init_files(resource.init)
     elif resource.name.startswith("pg_") or resource.name in ("public", "none"):
         raise ValueError("PostgreSQL reserves this name")
@@ -65,21 +67,26 @@ class Psql:
 
     def __init__(self, directory: ClusterDirectory, variables: Mapping[str, str]) -> None:
         state = directory.require_state()
-        node = next(name for name, each in state.nodes.items() if each.service == Database.service)
+        node = next(name for name, node_state in state.nodes.items() if node_state.service == Database.service)
         self.installation = find_installation(chosen_value(state, "postgres.bin_dir"), directory.root / "data" / node)
         self.variables = {**variables, "PGAPPNAME": INTERNAL_CLIENT}
 
     def run(self, script: str, database: str = "template1", **values: str) -> str:
         """Returns the output of a script, in which `:'name'` and `:"name"` stand for a value. Raises OperatorError."""
         values["default_password"] = self.variables["PGPASSWORD"]
-        escaped = {name: "".join(f"\\x{byte:02x}" for byte in value.encode()) for name, value in values.items()}
+        assignments = ""
+        for name, value in values.items():
+            escaped = "".join(f"\\x{byte:02x}" for byte in value.encode())
+            assignments += f"\\set {name} '{escaped}'\n"
         # Otherwise a name could resolve to an object of an ordinary role, whose code would run as the superuser.
         script = f"SET search_path = pg_catalog;\n{script}"
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
+        environment |= self.variables
+        environment |= {"PGDATABASE": database, "PGCLIENTENCODING": "UTF8", "PGOPTIONS": _SESSION_OPTIONS}
         result = subprocess.run(
             [self.installation.program("psql"), *PSQL_OPTIONS, "--no-align", "--tuples-only"],
-            input="".join(f"\\set {name} '{value}'\n" for name, value in escaped.items()).encode() + script.encode(),
-            env={name: value for name, value in os.environ.items() if not name.startswith("PG")}
-            | {**self.variables, "PGDATABASE": database, "PGCLIENTENCODING": "UTF8", "PGOPTIONS": _SESSION_OPTIONS},
+            input=assignments.encode() + script.encode(),
+            env=environment,
             capture_output=True,
             check=False,
         )
@@ -93,17 +100,20 @@ class Psql:
             if login[1] == self.variables["PGUSER"]:
                 return f"{error}\nIf SQL changes the superuser's password, set postgres.password to the same value"
             return f"{error}\nEvery connection needs a password; use SET ROLE, or give the role's in PGPASSWORD"
-        if not (missing := re.search(r'extension "([\w-]++)" is not available|/extension/([\w-]++)\.control', error)):
+        missing = re.search(r'extension "([\w-]++)" is not available|/extension/([\w-]++)\.control', error)
+        if missing is None:
             return error
         name = missing[1] or missing[2]
         major = self.installation.major
         package = _PACKAGES.get(name.partition("_")[0]) or _PACKAGES.get(name)
         is_debian = str(self.installation.bin_dir).startswith("/usr/lib/postgresql/") and shutil.which("apt-get")
-        how = f"run `sudo apt-get install postgresql-{major}-{package}`" if package and is_debian else ""
-        how = (
-            how or f"install its package for PostgreSQL {major}, or the `contrib` package if it is a standard extension"
-        )
-        return f"{error}\nThe extension {name} is not installed for the server in {self.installation.bin_dir}; {how}"
+        if package and is_debian:
+            remedy = f"run `sudo apt-get install postgresql-{major}-{package}`"
+        else:
+            remedy = (
+                f"install its package for PostgreSQL {major}, or the `contrib` package if it is a standard extension"
+            )
+        return f"{error}\nThe extension {name} is not installed for the server in {self.installation.bin_dir}; {remedy}"
 
 
 @asynccontextmanager
@@ -118,7 +128,8 @@ async def connect(directory: ClusterDirectory, variables: Mapping[str, str]) -> 
             if resource.init and psql.run(_WAS_DROPPED, name=resource.name):
                 print_error(f"warning: the database {resource.name} was dropped; its init files run only after a reset")
             script = _CREATE.format("DATABASE", "datname", "pg_database")
-            script += '\nALTER DATABASE :"name" OWNER TO :"owner";' if resource.owner else ""
+            if resource.owner:
+                script += '\nALTER DATABASE :"name" OWNER TO :"owner";'
             psql.run(script, name=resource.name, owner=resource.owner)
             for extension in resource.extensions:
                 psql.run(_CREATE_EXTENSION, resource.name, name=extension)
@@ -131,9 +142,12 @@ def _create_role(psql: Psql, role: Role) -> None:
         raise OperatorError("it is the superuser; remove it from `roles`, and set postgres.password in [settings]")
     flags = {"SUPERUSER": role.superuser, "CREATEDB": role.createdb, "REPLICATION": role.replication}
     options = [name if value else f"NO{name}" for name, value in flags.items() if value is not None]
-    options += ["PASSWORD :'password'"] if role.password else []
-    script = _CREATE.format("ROLE", "rolname", "pg_roles") + f'\nALTER ROLE :"name" LOGIN {" ".join(options)};'
-    psql.run(script + _SET_MISSING_PASSWORDS.format("rolname = :'name'"), name=role.name, password=role.password)
+    if role.password:
+        options.append("PASSWORD :'password'")
+    script = _CREATE.format("ROLE", "rolname", "pg_roles")
+    script += f'\nALTER ROLE :"name" LOGIN {" ".join(options)};'
+    script += _SET_MISSING_PASSWORDS.format("rolname = :'name'")
+    psql.run(script, name=role.name, password=role.password)
 
 
 def initialize(
@@ -147,6 +161,7 @@ def initialize(
 ) -> None:
     """Runs a database's init files as its owner, unless they have run. Raises OperatorError."""
     psql = Psql(directory, variables)
+    # For each database, the init file that was started last, or an empty string once all have finished.
     progress: dict[str, str] = json.loads(psql.run(_READ_PROGRESS) or "{}")
     if file := progress.get(database.name):
         raise PartlyAppliedError(f"{file} did not finish at an earlier start; to keep the data as it is, remove `init`")
@@ -158,13 +173,13 @@ def initialize(
         )
         return
     user = database.owner or variables["PGUSER"]
-    passwords = {each.name: each.password for each in others if isinstance(each, Role) and each.password}
+    passwords = {role.name: role.password for role in others if isinstance(role, Role) and role.password}
     passwords |= dict.fromkeys((variables["PGUSER"], "*"), variables["PGPASSWORD"])
-    login = {"USER": user, "PASSWORD": passwords.setdefault(user, variables["PGPASSWORD"])}
+    password = passwords.setdefault(user, variables["PGPASSWORD"])
     # The variables of [env] must not send an init file to another server.
     environment = {name: value for name, value in environment.items() if name not in ("PGHOSTADDR", "PGSERVICE")}
     environment |= {name: value for name, value in psql.variables.items() if name.startswith("PG")}
-    environment |= {prefix + name: value for name, value in login.items() for prefix in ("PG", "POSTGRES_")}
+    environment |= {"PGUSER": user, "POSTGRES_USER": user, "PGPASSWORD": password, "POSTGRES_PASSWORD": password}
     environment |= {"PGDATABASE": database.name, "POSTGRES_DB": database.name}
     existing_roles = psql.run(_LIST_ROLES)
     for step in copy_init_files(database.init, psql.installation.bin_dir, environment, passwords, scratch):

@@ -25,7 +25,7 @@ def save_template(directory: ClusterDirectory, variables: Mapping[str, str], cop
     psql = Psql(directory, variables)
     copy = next(iter(copies.values()))
     members = [directory.root / "data" / node / DATA for node in copies]
-    primaries = [each for each in members if each.exists() and not (each / "standby.signal").exists()]
+    primaries = [data for data in members if data.exists() and not (data / "standby.signal").exists()]
     if len(primaries) != 1 or _has_unlogged_rows(primaries[0]):
         return
     for _ in range(ATTEMPTS_MAX):
@@ -42,8 +42,10 @@ def _has_unlogged_rows(data: Path) -> bool:
 
     Every sequence counts, because its size is constant and a checkpoint does not write its value.
     """
-    return any(
-        fork.stat().st_size != fork.with_name(fork.name.removesuffix("_init")).stat().st_size
-        or fork.read_bytes().endswith(_SEQUENCE_PAGE_END)
-        for fork in data.glob("base/*/*_init")
-    )
+    for init_fork in data.glob("base/*/*_init"):
+        main_fork = init_fork.with_name(init_fork.name.removesuffix("_init"))
+        if init_fork.stat().st_size != main_fork.stat().st_size:
+            return True
+        if init_fork.read_bytes().endswith(_SEQUENCE_PAGE_END):
+            return True
+    return False

@@ -40,6 +40,19 @@ _MD5 = 5
 _SASL = 10
 _SASL_CONTINUE = 11
 _SASL_FINAL = 12
+_STARTUP = b""
+"""The type of the messages that can start a connection, which have no type byte."""
+_BIND = b"B"
+_DESCRIBE = b"D"
+_EXECUTE = b"E"
+_FLUSH = b"H"
+_PARSE = b"P"
+_PASSWORD = b"p"
+_SYNC = b"S"
+_TERMINATE = b"X"
+_READY_FOR_QUERY = b"Z"
+_EMPTY_LIST = bytes(2)
+"""A 16-bit count of zero, for a list of parameter types or format codes."""
 _ROW_MISMATCH = "a row does not match its length or the columns"
 _PORTAL = "orrery_console"
 _COLUMN = struct.Struct(">IhIhih")
@@ -118,21 +131,22 @@ class TextClient:
         """Starts a session in which each statement can run for `timeout_s`."""
         self._reader, self._writer = await asyncio.open_connection(*self._address)
         if tls is not None:
-            self._send(b"", m.SSL_REQUEST)
+            self._send(_STARTUP, m.SSL_REQUEST)
             if await self._reader.read(2) != b"S":
                 raise ConnectionError("the server declined TLS")
-            await self._writer.start_tls(tls, server_hostname=self._address[0])
+            host, _ = self._address
+            await self._writer.start_tls(tls, server_hostname=host)
         settings = {"user": login.user, "database": login.database, "application_name": INTERNAL_CLIENT}
         settings |= {"client_encoding": "UTF8", "statement_timeout": str(round(timeout_s * 1000))}
         pairs = "".join(f"{name}\0{value}\0" for name, value in settings.items())
-        self._send(b"", _PROTOCOL_VERSION + pairs.encode() + b"\0")
+        self._send(_STARTUP, _PROTOCOL_VERSION + pairs.encode() + b"\0")
         with _reject_malformed():
             await self._authenticate(login)
-            await self._read_result(b"Z")
+            await self._read_result(_READY_FOR_QUERY)
 
     def close(self) -> None:
         if self._writer is not None:
-            self._send(b"X")
+            self._send(_TERMINATE)
             self._writer.close()
 
     async def cancel(self) -> None:
@@ -142,7 +156,7 @@ class TextClient:
                 async with asyncio.timeout(CANCEL_TIMEOUT_S):
                     reader, writer = await asyncio.open_connection(*self._address)
                     with closing(writer):
-                        writer.write(encode_message(b"", m.CANCEL_REQUEST + self._cancel_key))
+                        writer.write(encode_message(_STARTUP, m.CANCEL_REQUEST + self._cancel_key))
                         await reader.read(1)
 
     async def execute(self, sql: str, parameters: Sequence[str] = ()) -> Result:
@@ -154,38 +168,50 @@ class TextClient:
         """Runs one statement to its end. The server skips the rows that exceed ROWS_MAX. Call it once per session."""
         self._bind(_PORTAL, sql, ())
         result = await self._fetch(_PORTAL)
-        if not result.tag and result.received_rows:
+        is_suspended = not result.tag and result.received_rows
+        if is_suspended:
             moved = await self.execute(f"MOVE FORWARD ALL IN {_PORTAL}")
             result.notices += moved.notices
             # The tag counts only the rows of the last fetch, which are none.
             result.tag = (await self._fetch(_PORTAL)).tag
             if result.tag.endswith(" 0"):
-                result.tag = f"{result.tag[:-2]} {result.received_rows + int(moved.tag.removeprefix('MOVE '))}"
+                total_rows = result.received_rows + int(moved.tag.removeprefix("MOVE "))
+                result.tag = f"{result.tag.removesuffix(' 0')} {total_rows}"
         return result
 
     async def sync(self) -> list[str]:
         """Commits the implicit transaction, and returns the notices of the commit."""
-        self._send(b"S")
+        self._send(_SYNC)
         with _reject_malformed():
-            return (await self._read_result(b"Z")).notices
+            result = await self._read_result(_READY_FOR_QUERY)
+        return result.notices
 
     async def returns_rows(self, sql: str) -> bool:
         """Returns whether a statement has result columns, without running it."""
-        self._send(b"P", b"\0" + sql.encode() + b"\0" + bytes(2))
-        self._send(b"D", b"S\0")
-        self._send(b"H")
+        self._parse(sql)
+        self._send(_DESCRIBE, b"S\0")  # The unnamed statement.
+        self._send(_FLUSH)
         with _reject_malformed():
-            return bool((await self._read_result(b"Tn")).columns)
+            result = await self._read_result(b"Tn")  # RowDescription or NoData
+        return bool(result.columns)
+
+    def _parse(self, sql: str) -> None:
+        """Prepares `sql` as the unnamed statement."""
+        self._send(_PARSE, b"\0" + sql.encode() + b"\0" + _EMPTY_LIST)
 
     def _bind(self, portal: str, sql: str, parameters: Sequence[str]) -> None:
-        values = b"".join(len(data).to_bytes(4) + data for data in map(str.encode, parameters))
-        self._send(b"P", b"\0" + sql.encode() + b"\0" + bytes(2))
-        self._send(b"B", portal.encode() + bytes(4) + len(parameters).to_bytes(2) + values + bytes(2))
+        values = len(parameters).to_bytes(2)
+        for data in map(str.encode, parameters):
+            values += len(data).to_bytes(4) + data
+        self._parse(sql)
+        names = portal.encode() + b"\0" + b"\0"  # The portal, and the unnamed statement.
+        # Without format codes, the parameters and the results are text.
+        self._send(_BIND, names + _EMPTY_LIST + values + _EMPTY_LIST)
 
     async def _fetch(self, portal: str) -> Result:
-        self._send(b"D", b"P" + portal.encode() + b"\0")
-        self._send(b"E", portal.encode() + b"\0" + (ROWS_MAX + 1).to_bytes(4))
-        self._send(b"H")
+        self._send(_DESCRIBE, b"P" + portal.encode() + b"\0")
+        self._send(_EXECUTE, portal.encode() + b"\0" + (ROWS_MAX + 1).to_bytes(4))
+        self._send(_FLUSH)
         with _reject_malformed():
             return await self._read_result(b"CIs")  # CommandComplete, EmptyQueryResponse or PortalSuspended
 
@@ -201,7 +227,7 @@ class TextClient:
         return kind, length - 4
 
     async def _read_head(self, size: int, kept_bytes_max: int = CELL_BYTES_MAX) -> bytes:
-        """Reads `size` bytes, and returns the first of them."""
+        """Reads `size` bytes, and returns at most the first `kept_bytes_max`."""
         head = await self._reader.readexactly(min(size, kept_bytes_max))
         for start in range(len(head), size, CELL_BYTES_MAX):
             await self._reader.readexactly(min(CELL_BYTES_MAX, size - start))
@@ -212,24 +238,24 @@ class TextClient:
         result = Result()
         while True:
             kind, size = await self._read_header()
-            if kind in b"Dd":
+            if kind in b"Dd":  # DataRow or CopyData
                 await self._read_row(result, size, is_copy=kind in b"d")
                 continue
             body = await self._read_head(size)
             match chr(kind):
-                case "T":
+                case "T":  # RowDescription
                     result.columns = _parse_columns(body)
-                case "H":
+                case "H":  # CopyOutResponse
                     result.columns = [("COPY data", 0, -1)]
-                case "G":
+                case "G":  # CopyInResponse
                     raise ServerError(b"C0A000\0MCOPY FROM STDIN is not supported in the console; use psql")
-                case "C":
+                case "C":  # CommandComplete
                     result.tag = body[:-1].decode()
-                case "N":
+                case "N":  # NoticeResponse
                     result.add_notice(body)
-                case "K":
+                case "K":  # BackendKeyData
                     self._cancel_key = body
-                case "E":
+                case "E":  # ErrorResponse
                     raise ServerError(body)
             if kind in last_kinds:
                 return result
@@ -283,7 +309,8 @@ class TextClient:
         code, salt = await self._read_authentication(_MD5, _SASL)
         if code == _MD5:
             stored = hashlib.md5((login.password + login.user).encode()).hexdigest()  # noqa: S324
-            self._send(b"p", b"md5%b\0" % hashlib.md5(stored.encode() + salt).hexdigest().encode())  # noqa: S324
+            salted = hashlib.md5(stored.encode() + salt).hexdigest()  # noqa: S324
+            self._send(_PASSWORD, b"md5%b\0" % salted.encode())
         else:
             await self._exchange_scram(login.password)
         await self._read_authentication(_AUTHENTICATED)
@@ -292,7 +319,8 @@ class TextClient:
         """Runs the client's side of SCRAM-SHA-256 (RFC 5802), without channel binding."""
         nonce = secrets.token_hex(18).encode()
         first = b"n=,r=" + nonce
-        self._send(b"p", b"SCRAM-SHA-256\0" + (3 + len(first)).to_bytes(4) + b"n,," + first)
+        message = b"n,," + first  # The GS2 header declines channel binding.
+        self._send(_PASSWORD, b"SCRAM-SHA-256\0" + len(message).to_bytes(4) + message)
         _, challenge = await self._read_authentication(_SASL_CONTINUE)
         fields = {attribute[:1]: attribute[2:] for attribute in challenge.split(b",")}
         iterations = int(fields[b"i"])
@@ -301,12 +329,12 @@ class TextClient:
         prepared = _saslprep(password).encode()
         salt = b64decode(fields[b"s"])
         salted = await asyncio.to_thread(hashlib.pbkdf2_hmac, "sha256", prepared, salt, iterations)
-        final = b"c=biws,r=" + fields[b"r"]
+        final = b"c=biws,r=" + fields[b"r"]  # `biws` is the GS2 header in base64.
         transcript = b",".join((first, challenge, final))
         key = hmac.digest(salted, b"Client Key", "sha256")
         signature = hmac.digest(hashlib.sha256(key).digest(), transcript, "sha256")
         proof = bytes(a ^ b for a, b in zip(key, signature, strict=True))
-        self._send(b"p", final + b",p=" + b64encode(proof))
+        self._send(_PASSWORD, final + b",p=" + b64encode(proof))
         server_key = hmac.digest(salted, b"Server Key", "sha256")
         server_signature = hmac.digest(server_key, transcript, "sha256")
         _, verifier = await self._read_authentication(_SASL_FINAL)

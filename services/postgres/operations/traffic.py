@@ -54,6 +54,7 @@ class PostgresTraffic(Traffic):
         self._elements = count()
         self._last_key = 0
         self._acknowledged: set[tuple[int, int]] = set()
+        """The key and the element of each acknowledged append."""
 
     async def prepare(self) -> None:
         while True:
@@ -68,22 +69,28 @@ class PostgresTraffic(Traffic):
         return [self._run_client(f"client-{number + 1}") for number in range(CLIENTS)]
 
     async def audit(self) -> None:
-        found: set[tuple[int, int]] = set()
+        stored: set[tuple[int, int]] = set()
         acknowledged = set(self._acknowledged)
         keys = range(self._last_key + 1)
         for first in keys[::AUDIT_KEYS_MAX]:
             reads: list[Step] = [["r", key, None] for key in keys[first : first + AUDIT_KEYS_MAX]]
-            while not (steps := await self.transact("auditor", [*reads, ["append", 0, next(self._elements)]])):  # noqa: ASYNC110
+            while True:
+                append: Step = ["append", 0, next(self._elements)]
+                steps = await self.transact("auditor", [*reads, append])
+                if steps:
+                    break
                 await asyncio.sleep(RETRY_PAUSE_S)
-            found.update((key, element) for _, key, elements in steps[:-1] for element in elements or ())
-        if lost := acknowledged - found:
+            for _, key, elements in steps[:-1]:
+                stored.update((key, element) for element in elements or ())
+        if lost := acknowledged - stored:
             key, element = min(lost)
             counts = f"{len(lost)} of {len(acknowledged)}"
             raise InvariantViolation("lost", f"{counts} acknowledged appends are lost, such as {element} in key {key}")
 
     async def clean_up(self) -> None:
         while self._connections:
-            self._connections.popitem()[1].terminate()
+            _, connection = self._connections.popitem()
+            connection.terminate()
         with suppress(*CONNECTION_ERRORS):
             await self._execute(f'DROP DATABASE IF EXISTS "{self._database}" WITH (FORCE)')
 
@@ -97,7 +104,8 @@ class PostgresTraffic(Traffic):
         invocation = self.history.invoke(client, "txn", None, [*steps])
         results: list[Step] = []
         warnings: list[object] = []
-        is_committing = is_reusable = False
+        is_committing = False
+        is_reusable = False
 
         def on_warning(_: object, message: object) -> None:
             warnings.append(message)
@@ -123,12 +131,17 @@ class PostgresTraffic(Traffic):
             is_reusable = True
         except CONNECTION_ERRORS as error:
             is_rollback = isinstance(error, ROLLBACKS)
-            record = self.history.info if is_committing and not is_rollback else self.history.fail
-            record(invocation, error=f"{type(error).__name__}: {error}".partition("\n")[0])
+            summary, _, _ = f"{type(error).__name__}: {error}".partition("\n")
+            if is_committing and not is_rollback:  # The outcome is unknown.
+                self.history.info(invocation, error=summary)
+            else:
+                self.history.fail(invocation, error=summary)
             if is_rollback:
                 with suppress(*CONNECTION_ERRORS):
                     connection.remove_log_listener(on_warning)
-                    is_reusable = is_committing or bool(await connection.execute("ROLLBACK"))
+                    is_reusable = is_committing  # A failed COMMIT has already ended the transaction.
+                    if not is_committing:
+                        is_reusable = bool(await connection.execute("ROLLBACK"))
             return None
         finally:
             if is_reusable:
@@ -141,8 +154,12 @@ class PostgresTraffic(Traffic):
         random = self.site.runtime.random
         while not self.stopping.is_set():
             length = random.integer(1, STEPS_MAX + 1)
-            appending = random.integer(0, length)
-            steps = [self._draw_step(appends=at == appending or not random.integer(0, 4)) for at in range(length)]
+            append_position = random.integer(0, length)
+            steps = []
+            for position in range(length):
+                # One step always appends, and each of the others with a probability of 1/4.
+                appends = position == append_position or random.integer(0, 4) == 0
+                steps.append(self._draw_step(appends=appends))
             await self.transact(name, steps, PAUSE_MS_MAX)
 
     def _draw_step(self, *, appends: bool) -> Step:

@@ -63,7 +63,8 @@ class ProxyPort:
         self._listener: asyncio.Server | None = None
         self._targets: dict[asyncio.Task[None], str] = {}
         """The task of each connection, and the member to which it is relayed, if any."""
-        self._turn = 0
+        self._connection_count = 0
+        """The number of connections so far, which selects the replicas in turn."""
         if name == "client":
             routing.observers.append(self._close_former_primary)
 
@@ -89,11 +90,14 @@ class ProxyPort:
         """Closes connections to a member that is known not to be the primary. An unknown primary closes none."""
         roles = self._routing.roles
         for task, member in self._targets.items():
-            if member not in ("", roles.primary) and (roles.primary or member in roles.replicas):
+            is_other_than_primary = member not in ("", roles.primary)
+            is_role_known = roles.primary or member in roles.replicas
+            if is_other_than_primary and is_role_known:
                 task.cancel()
 
     async def _serve(self, client: RelayEnd) -> None:
-        session = server = None
+        session = None
+        server = None
         try:
             async with asyncio.timeout(STARTUP_S_MAX):
                 packet = await self._read_startup(client)
@@ -120,9 +124,10 @@ class ProxyPort:
                 server.relay_to(client, client.write, client.close)
                 await client.closed
         except ConnectionRejected as rejection:
-            client.write(encode_error("FATAL", *rejection.args))
+            sqlstate, message = rejection.args
+            client.write(encode_error("FATAL", sqlstate, message))
             if session is not None:
-                session.fail(rejection.args[0])
+                session.fail(sqlstate)
         except OSError as error:
             _log.debug("a client did not complete its startup", extra={"reason": str(error)})
         finally:
@@ -133,8 +138,9 @@ class ProxyPort:
 
     async def _read_startup(self, client: RelayEnd) -> bytes:
         """Negotiates encryption, and returns the StartupMessage or CancelRequest without its length."""
-        requests = {m.SSL_REQUEST, m.GSSENC_REQUEST}
-        if await client.peek(1) == TLS_HANDSHAKE and self._tls is not None:
+        unused_requests = {m.SSL_REQUEST, m.GSSENC_REQUEST}  # A client may send each only once.
+        first_byte = await client.peek(1)
+        if first_byte == TLS_HANDSHAKE and self._tls is not None:
             await client.start_tls(self._tls)
             if client.tls is None or client.tls.selected_alpn_protocol() is None:
                 raise ConnectionRejected("08P01", "direct TLS connections require the ALPN protocol postgresql")
@@ -145,9 +151,9 @@ class ProxyPort:
             packet = await client.read(length - 4)
             if packet[:4] not in (m.SSL_REQUEST, m.GSSENC_REQUEST):
                 return packet
-            if packet not in requests or client.tls is not None or client.unread:
+            if packet not in unused_requests or client.tls is not None or client.unread:
                 raise ConnectionRejected("08P01", "invalid encryption request, or unencrypted data after it")
-            requests.remove(packet)
+            unused_requests.remove(packet)
             if packet == m.SSL_REQUEST and self._tls is not None:
                 client.write(b"S")
                 await client.start_tls(self._tls)
@@ -162,7 +168,7 @@ class ProxyPort:
             return (node,)
         replicas = roles.replicas if self.name == "replica" else ()
         if replicas:
-            first = replicas.index(node) if node in replicas else self._turn % len(replicas)
+            first = replicas.index(node) if node in replicas else self._connection_count % len(replicas)
             replicas = replicas[first:] + replicas[:first]
         return (*replicas, roles.primary) if roles.primary else replicas
 
@@ -170,7 +176,7 @@ class ProxyPort:
         loop = asyncio.get_running_loop()
         task = asyncio.current_task()
         assert task is not None
-        self._turn += 1
+        self._connection_count += 1
         until_s = loop.time() + (0 if self.name == "peer" else PRIMARY_WAIT_S)
         while True:
             for member in self._candidates():
@@ -179,7 +185,7 @@ class ProxyPort:
                 except OSError as error:
                     _log.debug("cannot connect to a server", extra={"member": member, "reason": str(error)})
                     continue
-                if member in self._candidates():
+                if member in self._candidates():  # The roles may have changed during the connection attempt.
                     self._targets[task] = member
                     return server
                 server.close()

@@ -25,14 +25,20 @@ batch delays the other connections for so long that the server becomes idle."""
 
 _NAME = b"injected by an Orrery fault rule"
 _EXECUTE = encode_message(b"E", _NAME + bytes(5))
+"""An Execute of the portal `_NAME`, without a row limit."""
 _EXTENDED_ROLLBACK = (
     encode_message(b"P", _NAME + b"\0ROLLBACK" + bytes(3))
     + encode_message(b"B", _NAME + b"\0" + _NAME + bytes(7))
     + _EXECUTE
     + encode_message(b"C", b"S" + _NAME + b"\0")
 )
+"""Parse, Bind, Execute and Close of a ROLLBACK statement with the name `_NAME`."""
 _ROLLED_BACK = encode_message(b"C", b"ROLLBACK\0")
 _EXTENDED_ROLLED_BACK = (encode_message(b"1"), encode_message(b"2"), _ROLLED_BACK, encode_message(b"3"))
+"""The responses to `_EXTENDED_ROLLBACK`: ParseComplete, BindComplete, CommandComplete and CloseComplete."""
+_HEADER_BYTES = 5
+_OTHER_BYTES = 0
+"""The kind with which `_forward_response` receives the bytes between the messages of SERVER_KINDS."""
 
 
 class SessionRelay:
@@ -47,6 +53,7 @@ class SessionRelay:
         self._replayers = protocol.replayers
         self._now_s = self._pipeline.now_s
         self._is_bypassing = not self._pipeline.is_active
+        """Whether reads are forwarded at once and journaled, instead of being examined first."""
         self._journal: list[Read] = []
         """The reads that the session has not seen."""
         self._journal_bytes = 0
@@ -63,8 +70,12 @@ class SessionRelay:
         """Set when the last request with a fault has finished."""
         self._closing: StatementRequest | None = None
         """The request whose fault closes the connection."""
-        self._is_input_cut = self._is_output_cut = False
+        self._is_input_cut = False
+        """Whether further requests are discarded, because a fault closes the connection."""
+        self._is_output_cut = False
+        """Whether further responses are discarded."""
         self._delayed: Fault | None = None
+        """The last `delay-response` fault whose delay has started. A response is delayed only once."""
         self._held = b""
         """The responses that precede an injected error."""
 
@@ -84,8 +95,10 @@ class SessionRelay:
             self._replay()
 
     def _on_read(self, is_request: bool, data: bytes) -> None:
-        if self._is_bypassing == self._pipeline.is_active:
+        should_bypass = not self._pipeline.is_active
+        if self._is_bypassing != should_bypass:
             self._replay()
+            # The mode cannot change during a fault, or while a framer holds a part of a message.
             is_faulted = self._input.is_busy or self._replaced_bytes or self._last_faulted
             if not (is_faulted or self._requests.held or self._responses.held):
                 self._is_bypassing = not self._is_bypassing
@@ -103,13 +116,16 @@ class SessionRelay:
             self._replay()
 
     def _replay(self) -> None:
+        """Passes the journaled reads to the session, and clears the journal."""
         session = self._session
         journal = self._journal
         at = 0
         while at < len(journal):
-            if journal[at][0] and self._requests.is_between_messages and self._responses.is_between_messages:
+            is_request, _, _ = journal[at]
+            if is_request and self._requests.is_between_messages and self._responses.is_between_messages:
                 at = session.count_round_trips(journal, at)
-            is_request, data, session.replayed_s = journal[at]
+            is_request, data, arrival_s = journal[at]
+            session.replayed_s = arrival_s
             if is_request:
                 session.track_requests(*self._requests.split(data))
             else:
@@ -128,26 +144,35 @@ class SessionRelay:
             self._session.track_requests(data, messages)
 
     async def _forward_requests(self, data: bytes, messages: list[m.Message]) -> None:
+        """Forwards a read of the client, and chooses and applies a fault for each statement in it."""
         pending = self._session.pending
-        sent = self._replaced_bytes
+        sent = self._replaced_bytes  # The offset in `data` up to which bytes have been sent or replaced.
         boundary = sent  # The start of the current statement's messages. A delay includes its Bind, which takes locks.
         for message in messages:
             kind, start, end = message
-            if kind in (m.QUERY, m.EXECUTE) and self._closing and pending and pending[-1] is None:
+            follows_sync = pending and pending[-1] is None
+            if kind in (m.QUERY, m.EXECUTE) and self._closing and follows_sync:
+                # The connection closes at the preceding ReadyForQuery, so this statement must not run.
                 self._server.write(b"" if self._is_input_cut else data[sent:boundary])
                 self._is_input_cut = True
             if self._is_input_cut:
                 return
-            count = len(pending)
+            count_before = len(pending)
             self._session.track_requests(data, (message,))
-            for request in filter(None, [*islice(reversed(pending), max(0, len(pending) - count))][::-1]):
+            added_count = max(0, len(pending) - count_before)
+            newest_first = [*islice(reversed(pending), added_count)]
+            for request in filter(None, newest_first[::-1]):
                 injector = self._pipeline.fault_injector
                 request.finished = asyncio.Event()
-                if self._closing or injector is None or (fault := await injector.choose(request)) is None:
+                if self._closing or injector is None:
+                    continue
+                fault = await injector.choose(request)
+                if fault is None:
                     continue
                 self._server.write(data[sent:boundary])
                 sent = boundary
-                if (replacement := await self._apply(request, fault, data[start:end])) is not None:
+                replacement = await self._apply(request, fault, data[start:end])
+                if replacement is not None:
                     self._server.write(data[sent:start] + replacement)
                     sent = end
                     break
@@ -158,7 +183,8 @@ class SessionRelay:
 
     async def _apply(self, request: StatementRequest, fault: Fault, message: bytes) -> bytes | None:
         """Applies a fault before a Query or Execute is sent. Returns the message's replacement, if it has one."""
-        self._last_faulted = finished = request.finished
+        finished = request.finished
+        self._last_faulted = finished
         assert finished is not None
         if fault.kind == DELAY:
             is_due = asyncio.Event()
@@ -176,9 +202,14 @@ class SessionRelay:
         is_commit = request.operation.name == "COMMIT" and not self._closing  # A failed COMMIT ends the transaction.
         self._is_input_cut = self._closing is not None
         if message[0] == m.QUERY:
-            before = message[5 : 5 + request.offset] + (b"ROLLBACK;" if is_commit else b"")
-            return encode_message(b"Q", before + b'CLOSE "' + _NAME + b'"\0')
-        return (_EXTENDED_ROLLBACK if is_commit else b"") + _EXECUTE + (encode_message(b"S") if self._closing else b"")
+            # The statements before the faulted one still run. Closing a missing cursor causes the error.
+            preceding_sql = message[_HEADER_BYTES : _HEADER_BYTES + request.offset]
+            if is_commit:
+                preceding_sql += b"ROLLBACK;"
+            return encode_message(b"Q", preceding_sql + b'CLOSE "' + _NAME + b'"\0')
+        rollback = _EXTENDED_ROLLBACK if is_commit else b""
+        sync = encode_message(b"S") if self._closing else b""
+        return rollback + _EXECUTE + sync
 
     def _on_responses(self, data: bytes) -> None:
         data, messages = self._responses.split(data)
@@ -188,24 +219,28 @@ class SessionRelay:
             return
         position = 0
         for kind, start, end in messages:
-            self._forward_response(data[position:start], 0)
+            self._forward_response(data[position:start], _OTHER_BYTES)
             self._forward_response(data[start:end], kind)
             position = end
-        self._forward_response(data[position:], 0)
-        if self._closing and not self._session.pending:
+        self._forward_response(data[position:], _OTHER_BYTES)
+        if self._session.pending:
+            return
+        if self._closing:
             asyncio.get_running_loop().call_later(SYNC_WAIT_S, self._disconnect_if_idle)
-        elif self._last_faulted.is_set() and not (self._closing or self._output.is_busy or self._session.pending):
+        elif self._last_faulted.is_set() and not self._output.is_busy:
             self._last_faulted = None
 
     def _forward_response(self, data: bytes, kind: int) -> None:
-        """Forwards one message of SERVER_KINDS, or with the kind 0, bytes between such messages."""
+        """Forwards one message of SERVER_KINDS or, with `_OTHER_BYTES`, the bytes between such messages."""
         session = self._session
         request = session.pending[0] if data and session.pending else None
-        if request is not None and (fault := request.fault) is not None:
+        fault = None if request is None else request.fault
+        if request is not None and fault is not None:
             # The client of COPY FROM STDIN needs the first response to send its rows.
             is_result = request.operation.name != "COPY" or kind in (m.COMPLETE, m.ERROR_RESPONSE)
             if fault.kind == DROP_RESPONSE:
-                self._is_output_cut |= is_result
+                if is_result:
+                    self._is_output_cut = True
             elif request is self._closing:
                 self._disconnect()
                 return
@@ -218,10 +253,12 @@ class SessionRelay:
                     self._held += data
                     return
                 data = self._rewrite_error(request, fault, data)
-        if kind:
+        if kind != _OTHER_BYTES:
             session.track_responses(data, ((kind, 0, len(data)),))
-        if kind == m.READY and self._closing and self._closing.finished and self._closing.finished.is_set():
-            self._disconnect()
+        if kind == m.READY and self._closing:
+            finished = self._closing.finished
+            if finished and finished.is_set():
+                self._disconnect()
         self._send(data)
 
     def _rewrite_error(self, request: StatementRequest, fault: Fault, error: bytes) -> bytes:
@@ -230,8 +267,9 @@ class SessionRelay:
         if _NAME not in error:  # The statement has failed for another reason.
             fault.withdraw()
         else:
-            error = encode_error(*INJECTED_ERRORS[fault.code])
-            request.message = INJECTED_ERRORS[fault.code][2]
+            severity, sqlstate, message = INJECTED_ERRORS[fault.code]
+            error = encode_error(severity, sqlstate, message)
+            request.message = message
             if request.operation.name == "COMMIT":
                 rollback_responses = (_ROLLED_BACK,) if request.is_in_simple_query else _EXTENDED_ROLLED_BACK
                 for response in rollback_responses:
@@ -245,10 +283,13 @@ class SessionRelay:
             self._disconnect()
 
     def _disconnect(self) -> None:
-        if (request := self._closing) and request.fault and request.fault.code == SHUTDOWN:
-            request.set_error(*INJECTED_ERRORS[SHUTDOWN][1:])
-            self._send(encode_error(*INJECTED_ERRORS[SHUTDOWN]))
-        self._is_input_cut = self._is_output_cut = True
+        request = self._closing
+        if request and request.fault and request.fault.code == SHUTDOWN:
+            severity, sqlstate, message = INJECTED_ERRORS[SHUTDOWN]
+            request.set_error(sqlstate, message)
+            self._send(encode_error(severity, sqlstate, message))
+        self._is_input_cut = True
+        self._is_output_cut = True
         self._output.add(self._client.close)
 
     def _send(self, data: bytes) -> None:

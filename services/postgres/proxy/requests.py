@@ -21,6 +21,7 @@ INJECTED_ERRORS = {
     DEADLOCK: ("ERROR", "40P01", "deadlock detected"),
     SHUTDOWN: ("FATAL", "57P01", "terminating connection due to administrator command"),
 }
+"""The severity, SQLSTATE and message of each error that a fault can inject."""
 PLAIN_VERBS = ROW_WRITES | {"SELECT"}
 """The frequent verbs, whose success changes nothing that a session must know."""
 
@@ -72,8 +73,8 @@ class PostgresProtocol(FaultSupport):
     def _own_counts(self) -> Iterator[OperationCounts]:
         for replay in self.replayers:
             replay()
-        for verb, each in self.durations.items():
-            yield OperationCounts(verb, [(OK, "", sum(each.counts))], BUCKETS_S, each.counts, each.sum_s)
+        for verb, durations in self.durations.items():
+            yield OperationCounts(verb, [(OK, "", sum(durations.counts))], BUCKETS_S, durations.counts, durations.sum_s)
 
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:
         return frozenset() if operation.name == CONNECT else super().kinds(operation)
@@ -85,7 +86,9 @@ class PostgresProtocol(FaultSupport):
         assert isinstance(request, StatementRequest)
         if code == SHUTDOWN:
             return True
-        if request.status_before == "E" or (code == SERIALIZATION_FAILURE and request.isolation == "committed"):
+        if request.status_before == "E":  # The transaction has already failed.
+            return False
+        if code == SERIALIZATION_FAILURE and request.isolation == "committed":
             return False
         return request.operation.name != "COMMIT" or request.status_before == "T"
 
@@ -94,13 +97,16 @@ class PostgresProtocol(FaultSupport):
         verb = request.operation.name
         tables = request.statement.tables
         is_catalog = any(name.startswith(("pg_", "information_schema.")) for name in tables)
-        if request.outcome != OK or verb not in _DATA_VERBS or is_catalog or not (tables or request.is_write):
+        accesses_user_data = verb in _DATA_VERBS and not is_catalog and (tables or request.is_write)
+        if request.outcome != OK or not accesses_user_data:
             return False
         if kind == ERROR:  # The explorer uses the default error, which is a deadlock for a write.
             return request.isolation == "serializable" or (bool(request.is_write) and verb != "COMMIT")
         if request.has_effects:
             return True
-        return kind == DROP_REQUEST if request.is_write else kind in (DROP_RESPONSE, DELAY_RESPONSE)
+        if request.is_write:
+            return kind == DROP_REQUEST
+        return kind in (DROP_RESPONSE, DELAY_RESPONSE)
 
     def has_effects(self, request: ClientRequest) -> bool:
         return isinstance(request, StatementRequest) and request.has_effects

@@ -25,7 +25,13 @@ SERVER_BLOCK_BYTES = 8192
 Read: TypeAlias = tuple[bool, bytes, float]
 """Whether a read came from the client, its bytes, and its time."""
 
-_BY_PREFIX = {f"{each} ".encode(): Statement(verb) for verb in PLAIN_VERBS for each in (verb, verb.lower())}
+_HEADER_BYTES = 5
+"""The size of a message's type and length."""
+_PREFIX_BYTES = 7
+"""The length of the start of a query that is looked up in `_BY_PREFIX`: a verb of six letters and a space."""
+_SUCCESS_BYTES_MAX = 32
+"""The number of bytes at the end of a response in which `_SUCCESS` is searched."""
+_BY_PREFIX = {f"{word} ".encode(): Statement(verb) for verb in PLAIN_VERBS for word in (verb, verb.lower())}
 _BY_TEXT = {
     word + end: scan(word)[0] for word in (b"BEGIN", b"begin", b"COMMIT", b"commit", b"END") for end in (b"", b";")
 }
@@ -33,9 +39,11 @@ _SUCCESS = re.compile(rb"C\0\0\0.(?!ROLLBACK)[A-Z][A-Z\d ]*+\0Z\0\0\0\x05[IT]\Z"
 """CommandComplete and ReadyForQuery at the end of a response."""
 _EXECUTE_AND_SYNC = m.encode_message(b"E", bytes(5)) + m.encode_message(b"S")
 _AFTER_BIND = (m.encode_message(b"D", b"P\0") + _EXECUTE_AND_SYNC, _EXECUTE_AND_SYNC)
+"""The messages that run the unnamed portal after a Bind, with and without a Describe."""
 _UNKNOWN = (Statement(),)
 _OUTCOMES: dict[str, Outcome] = {"28": DENIED, "42501": DENIED, "57014": CANCELLED}
 _OUTCOMES |= dict.fromkeys(("08", "53", "57", "58", "XX"), FAILED)
+"""The outcome of an error, by its SQLSTATE or the SQLSTATE's class. Any other error is REJECTED."""
 _SQLSTATE = re.compile(rb"(?>[^C\0][^\0]*+\0)*+C(\w{5})\0")
 _BACKSLASH_SETTING = re.compile(rb"standard_conforming_strings\0off|client_encoding\0(?:S\w*JIS|BIG5|GB|UHC|JOHAB)")
 """The settings with which the scanner could miss the end of a string that contains a backslash."""
@@ -52,7 +60,8 @@ class _Queries(dict[bytes, bytes]):
             self._bytes += ENTRY_BYTES + len(query)
         self[name] = query
         while self._bytes > QUERIES_BYTES_MAX:
-            self.forget(next(filter(None, self)))
+            oldest_named = next(filter(None, self))
+            self.forget(oldest_named)
 
     def forget(self, name: bytes) -> None:
         query = self.pop(name, None)
@@ -84,15 +93,19 @@ class Session:
         self._parsed = b""
         """The last query that was parsed or bound and not executed, to which an error without a request belongs."""
         self._is_copying = False
+        """Whether COPY FROM STDIN is in progress."""
         self._backslash_settings: dict[bytes, bool] = {}
+        """The names of the settings that currently match `_BACKSLASH_SETTING`."""
         self._status = "I"
         """The transaction status that is expected after the pending requests."""
         startup_options = " ".join(f"{name}={value}" for name, value in parameters.items())
         self._default_isolation = isolation_level(startup_options)
         self._isolation = self._default_isolation
         self._written: dict[str, None] = {}
+        """The tables that the current transaction has written, as an ordered set."""
         self._has_written = False
         self._is_idempotent = True
+        """Whether all writes of the current transaction are idempotent."""
 
     def track_requests(self, data: bytes, messages: Iterable[m.Message]) -> None:
         """Follows messages of the client. The protocol allows no request before the first ReadyForQuery."""
@@ -103,7 +116,8 @@ class Session:
                 if not self._is_copying:  # The server ignores Sync during COPY FROM STDIN.
                     self.pending.append(None)
                 continue
-            body = data[start + 5 : end if end - start < m.HEAD_BYTES_MAX else start + m.HEAD_BYTES_MAX]
+            body_end = end if end - start < m.HEAD_BYTES_MAX else start + m.HEAD_BYTES_MAX
+            body = data[start + _HEADER_BYTES : body_end]
             first, _, rest = body.partition(b"\0")
             name = first[:NAME_BYTES_MAX]
             if kind == m.QUERY:
@@ -122,6 +136,7 @@ class Session:
                 self._parsed = self._unambiguous(rest.partition(b"\0")[0])
                 self._prepared.remember(name, self._parsed)
             elif kind == m.CLOSE:
+                # The name follows one byte, which is S for a statement and P for a portal.
                 queries = self._prepared if first[:1] == b"S" else self._portals
                 queries.forget(first[1 : 1 + NAME_BYTES_MAX])
             else:  # A client may end its rows before the server has asked for them.
@@ -139,22 +154,22 @@ class Session:
             if kind == m.READY:
                 self._on_ready(chr(data[end - 1]))
             elif kind == m.ERROR_RESPONSE:
-                sqlstate = _SQLSTATE.match(data, start + 5, min(end, start + m.HEAD_BYTES_MAX))
+                sqlstate = _SQLSTATE.match(data, start + _HEADER_BYTES, min(end, start + m.HEAD_BYTES_MAX))
                 self.fail(sqlstate[1].decode() if sqlstate else "XX000")
             elif kind == m.COPY_IN:
                 self._is_copying = True
             elif kind == m.PARAMETER:
-                name = data[start + 5 : end].partition(b"\0")[0]
+                name = data[start + _HEADER_BYTES : end].partition(b"\0")[0]
                 self._backslash_settings.pop(name, None)
-                if _BACKSLASH_SETTING.match(data, start + 5):
+                if _BACKSLASH_SETTING.match(data, start + _HEADER_BYTES):
                     self._backslash_settings[name] = True
-            elif pending and pending[0] is not None:
+            elif pending and pending[0] is not None:  # The oldest request has succeeded.
                 request = pending[0]
                 if self._last is not None:
                     self._end(self._last)
                 self._last = pending.popleft()
                 self._is_copying = False
-                if request.operation.name == "COMMIT" and data.startswith(b"ROLLBACK", start + 5):
+                if request.operation.name == "COMMIT" and data.startswith(b"ROLLBACK", start + _HEADER_BYTES):
                     request.code = "25P02"  # The transaction had failed.
 
     def count_round_trips(self, reads: Sequence[Read], at: int) -> int:
@@ -171,21 +186,36 @@ class Session:
         while at < last:
             is_request, request, sent_s = reads[at]
             is_pipelined, response, received_s = reads[at + 1]
-            if not is_request or is_pipelined or not reads[at + 2][0] or len(request) < 5:
+            is_followed_by_request, _, _ = reads[at + 2]
+            is_round_trip = is_request and not is_pipelined and is_followed_by_request
+            if not is_round_trip or len(request) < _HEADER_BYTES:
                 break
             kind, length = m.read_header(request)
-            if kind == m.QUERY and length + 1 == len(request) and request.find(b";", 5, -3) < 0:
-                query = request[5:-1]
-            elif kind == m.BIND and request[length + 1 :] in _AFTER_BIND and not request[5]:
-                statement_name = request[6 : request.find(0, 6)]
+            message_end = length + 1
+            if kind == m.QUERY and message_end == len(request):
+                has_several_statements = request.find(b";", _HEADER_BYTES, -3) >= 0  # A trailing semicolon is allowed.
+                if has_several_statements:
+                    break
+                query = request[_HEADER_BYTES:-1]
+            elif kind == m.BIND and request[message_end:] in _AFTER_BIND:
+                has_named_portal = request[_HEADER_BYTES] != 0
+                if has_named_portal:
+                    break
+                name_start = _HEADER_BYTES + 1
+                statement_name = request[name_start : request.find(0, name_start)]
                 query = self._prepared.get(statement_name, b"")
                 self._portals[b""] = query
             else:
                 break
-            if len(response) >= SERVER_BLOCK_BYTES or not _SUCCESS.search(response, len(response) - 32):
+            response_bytes = len(response)
+            if response_bytes >= SERVER_BLOCK_BYTES:
                 break
-            if (statement := _BY_PREFIX.get(query[:7])) is None:
-                if (statement := _BY_TEXT.get(query)) is None:
+            if not _SUCCESS.search(response, response_bytes - _SUCCESS_BYTES_MAX):
+                break
+            statement = _BY_PREFIX.get(query[:_PREFIX_BYTES])
+            if statement is None:
+                statement = _BY_TEXT.get(query)
+                if statement is None:
                     break
                 self._follow_transaction(statement)
             durations[statement.verb].add(received_s - sent_s)
@@ -260,21 +290,24 @@ class Session:
                 request.fault.withdraw()
             request.code = request.code or "skipped"
             self._end(request)
-            if self._awaits_sync and request.is_in_simple_query and pending and pending[0] is None:
+            is_ignored_query = self._awaits_sync and request.is_in_simple_query
+            if is_ignored_query and pending and pending[0] is None:
                 pending.popleft()  # An ignored Query gets no ReadyForQuery.
 
     def _end_copy(self) -> None:
         """Forgets the Sync messages that the server has ignored during COPY FROM STDIN."""
-        is_simple = bool(self.pending) and self.pending[0] is not None and self.pending[0].is_in_simple_query
-        while self._is_copying and not is_simple and self.pending and self.pending[-1] is None:
-            self.pending.pop()
+        oldest = self.pending[0] if self.pending else None
+        is_simple = oldest is not None and oldest.is_in_simple_query
+        if self._is_copying and not is_simple:
+            while self.pending and self.pending[-1] is None:
+                self.pending.pop()
         self._is_copying = False
 
     def _scan(self, query: bytes) -> tuple[Statement, ...]:
         if self.replayed_s is not None:  # The metrics need only the verb.
-            known = _BY_PREFIX.get(query[:7])
-            if known and query.find(b";", 0, -2) < 0:
-                return (known,)
+            statement = _BY_PREFIX.get(query[:_PREFIX_BYTES])
+            if statement and query.find(b";", 0, -2) < 0:  # No other statement follows.
+                return (statement,)
             query = query[:CACHED_BYTES_MAX]
         return scan(query)
 
@@ -318,12 +351,16 @@ class Session:
             self._status = "T"
         if statement.isolation and statement.is_for_session:
             self._default_isolation = statement.isolation
-        if statement.isolation and statement.is_for_session == (self._status == "I"):
-            self._isolation = statement.isolation
+        if statement.isolation:
+            # A session's default applies at once outside a transaction, and a transaction's own level only inside one.
+            is_idle = self._status == "I"
+            if statement.is_for_session == is_idle:
+                self._isolation = statement.isolation
         if statement.ends_transaction:
             self._end_transaction(is_chained=statement.is_chained)
 
     def _describe(self, statement: Statement) -> StatementRequest:
+        """Returns a request with all attributes, and records the statement's writes in the current transaction."""
         is_commit = statement.ends_transaction and statement.verb == "COMMIT"
         request = self._new_request(statement.verb, self._written if is_commit else statement.tables)
         request.statement = statement
@@ -336,7 +373,8 @@ class Session:
         elif statement.is_write:
             self._has_written = True
             self._is_idempotent = self._is_idempotent and statement.is_idempotent
-            self._written |= dict.fromkeys(statement.tables[: TABLES_MAX - len(self._written)])
+            free_slots = TABLES_MAX - len(self._written)
+            self._written |= dict.fromkeys(statement.tables[:free_slots])
         return request
 
     def _end_transaction(self, *, is_chained: bool = False) -> None:

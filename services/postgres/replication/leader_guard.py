@@ -1,13 +1,15 @@
-"""Keeps Patroni from taking the leader key in the two cases in which it makes no comparison of WAL.
+"""Prevents Patroni from taking the leader key in two cases in which it does not compare the members' WAL.
 
-It elects the candidate of a switchover, even if the primary fails before the scheduled time. And a primary that has
-lost its lease creates the key again if it is free, although another member may have been the primary meanwhile.
+1. Patroni elects the candidate of a scheduled switchover even if the primary fails before the scheduled time.
+2. A primary that has lost its lease recreates the key if it is free, although another member may have been the primary
+   in the meantime.
 """
 
 import asyncio
 import logging
 import math
 from contextlib import suppress
+from typing import NamedTuple
 
 import msgspec
 
@@ -22,11 +24,22 @@ from services.postgres.spec import PATRONI_PREFIX
 
 POLL_S = 1.0
 COMPARISON_S_MAX = 2.0
-"""Seconds in which the candidate must catch up with the other replica. Patroni waits for its request for 3."""
+"""Seconds in which the candidate must catch up with the other replica. Patroni's request times out after 3 seconds."""
 REJECTION_S = 10.0
 """Seconds for which a rejected candidate stays rejected. It exceeds Patroni's `retry_timeout`."""
 
 _log = logging.getLogger(__name__)
+
+
+class _SyncState(NamedTuple):
+    """The fields of Patroni's key `sync`."""
+
+    leader: object
+    """The name of the latest primary, or None."""
+    voters: list[str]
+    """The names of the synchronous replicas."""
+    quorum: object
+    """The number of other voters whose WAL a candidate must have. If it is 0 or None, each voter has all commits."""
 
 
 class LeaderGuard:
@@ -38,29 +51,50 @@ class LeaderGuard:
         self._kv = kv
         self._clock = clock
         self._rejected_s = -math.inf
+        """The time at which this member last cancelled a switchover."""
 
     async def admit(self, request: pb.TxnRequest) -> bool:
         """Returns whether a transaction may be executed, and cancels an unsafe switchover. Raises KvError."""
-        if request.compare[0].key != PATRONI_PREFIX + b"leader":
+        comparison = request.compare[0]
+        if comparison.key != PATRONI_PREFIX + b"leader":
             return True
         # A transaction with a failure branch renews the key with a new lease, or else creates it.
-        if not request.failure and request.compare[0].target != pb.Compare.CREATE:
+        renews_key = bool(request.failure)
+        creates_key = comparison.target == pb.Compare.CREATE
+        if not renews_key and not creates_key:
             return True
-        if request.failure or self._status.role == "primary":
+        if renews_key or self._status.role == "primary":
             return await self._is_latest_primary()
-        if await self._is_candidate() and not await self._has_all_commits(await self._read("sync")):
-            await self._cancel_switchover()
-        return self._clock.monotonic_s() - self._rejected_s > REJECTION_S
+        await self._cancel_switchover_if_behind()
+        # A cancellation rejects this transaction, and also Patroni's retries of it.
+        since_rejection_s = self._clock.monotonic_s() - self._rejected_s
+        return since_rejection_s > REJECTION_S
 
     async def run(self) -> None:
         """Cancels a switchover to an asynchronous replica. It would never compete, and the others would wait for it."""
         while True:
             await asyncio.sleep(POLL_S)
             with suppress(KvError):
-                if self._status.cluster_unlocked and await self._is_candidate() and not await self._value("leader"):
-                    sync = await self._read("sync")
-                    if self._node not in (sync.get("leader"), *_voters(sync)):
-                        await self._cancel_switchover()
+                await self._cancel_switchover_if_asynchronous()
+
+    async def _cancel_switchover_if_behind(self) -> None:
+        if not await self._is_candidate():
+            return
+        sync = await self._read_sync_state()
+        if not await self._has_all_commits(sync):
+            await self._cancel_switchover()
+
+    async def _cancel_switchover_if_asynchronous(self) -> None:
+        if not self._status.cluster_unlocked:
+            return
+        if not await self._is_candidate():
+            return
+        leader = await self._value("leader")
+        if leader:
+            return
+        sync = await self._read_sync_state()
+        if self._node != sync.leader and self._node not in sync.voters:
+            await self._cancel_switchover()
 
     @property
     def _status(self) -> MemberStatus:
@@ -68,14 +102,17 @@ class LeaderGuard:
 
     async def _is_latest_primary(self) -> bool:
         """Returns whether this member holds the leader key, or no other has been the primary since it did."""
-        if await self._value("leader") == self._node.encode():
+        leader = await self._value("leader")
+        if leader == self._node.encode():
             return True
-        if (latest := (await self._read("sync")).get("leader")) in (None, self._node):
+        sync = await self._read_sync_state()
+        if sync.leader in (None, self._node):
             return True
-        _log.error("not creating the leader key again, because the latest primary is %s", latest)
+        _log.error("not creating the leader key again, because the latest primary is %s", sync.leader)
         return False
 
     async def _is_candidate(self) -> bool:
+        """Returns whether a switchover to this member is pending."""
         failover = await self._read("failover")
         return bool(failover.get("leader")) and failover.get("member") == self._node  # A failover names no leader.
 
@@ -85,16 +122,15 @@ class LeaderGuard:
         delete = pb.DeleteRangeRequest(key=PATRONI_PREFIX + b"failover")
         await self._kv.txn(pb.TxnRequest(success=[pb.RequestOp(request_delete_range=delete)]))
 
-    async def _has_all_commits(self, sync: dict[str, object]) -> bool:
+    async def _has_all_commits(self, sync: _SyncState) -> bool:
         """Returns whether this member is a synchronous replica, and has the WAL of any other that `sync` requires."""
-        voters = _voters(sync)
-        if self._node not in voters:
-            return self._node == sync.get("leader")
-        if not sync.get("quorum"):
+        if self._node not in sync.voters:
+            return self._node == sync.leader
+        if not sync.quorum:  # Every voter has confirmed every commit.
             return True
         try:
             async with asyncio.timeout(COMPARISON_S_MAX):
-                for other in sorted(set(voters) - {self._node}):
+                for other in sorted(set(sync.voters) - {self._node}):
                     await self._wait_for_wal_of(other)
         except TimeoutError:
             return False
@@ -105,9 +141,14 @@ class LeaderGuard:
             await asyncio.sleep(REPLAY_POLL_S)
 
     async def _has_wal_of(self, other: str) -> bool:
-        with suppress(FetchFailed, msgspec.DecodeError):
-            return 0 < await self._position(other) <= await self._position(self._node)
-        return False
+        try:
+            other_position = await self._position(other)
+            if other_position <= 0:  # The position is unknown.
+                return False
+            own_position = await self._position(self._node)
+        except (FetchFailed, msgspec.DecodeError):
+            return False
+        return other_position <= own_position
 
     async def _position(self, member: str) -> int:
         """Returns the position with which a replica votes, or 0."""
@@ -115,15 +156,17 @@ class LeaderGuard:
         xlog = msgspec.json.decode(response.body, type=MemberStatus).xlog
         return max(xlog.get("received_location") or 0, xlog.get("replayed_location") or 0)
 
+    async def _read_sync_state(self) -> _SyncState:
+        fields = await self._read("sync")
+        voters = str(fields.get("sync_standby") or "").split(",")
+        return _SyncState(leader=fields.get("leader"), voters=voters, quorum=fields.get("quorum"))
+
     async def _read(self, name: str) -> dict[str, object]:
+        """Returns the JSON object in one of Patroni's keys, or an empty one if the key is missing or invalid."""
         with suppress(msgspec.DecodeError):
             return msgspec.json.decode(await self._value(name), type=dict[str, object])
         return {}
 
     async def _value(self, name: str) -> bytes:
-        found = await self._kv.range(pb.RangeRequest(key=PATRONI_PREFIX + name.encode()))
-        return found.kvs[0].value if found.kvs else b""
-
-
-def _voters(sync: dict[str, object]) -> list[str]:
-    return str(sync.get("sync_standby") or "").split(",")
+        response = await self._kv.range(pb.RangeRequest(key=PATRONI_PREFIX + name.encode()))
+        return response.kvs[0].value if response.kvs else b""

@@ -41,6 +41,7 @@ PROMOTION_S_MAX = 10.0
 """Seconds for which a replica's connection waits for this member's promotion. After a rejection it would wait 5 s."""
 REQUEST_S_MAX = 120.0
 STOPPING_KV_S_MAX = 1.0
+HISTORY_BYTES_MAX = 1 << 24
 JSON = "application/json"
 LIMITS = HttpLimits(body_bytes_max=1 << 20, half_closed_s_max=1.0)
 REPLAY_POLL_S = 0.2
@@ -61,7 +62,10 @@ class Links:
         self.password = derive_password(section, "rest")
         self.peers = dict(member.split("=", 1) for member in section.members)
         """The address of each member's `peer` port."""
-        offset = split_address(section.patroni_listen)[1] - split_address(section.peer_listen)[1]
+        # On every member, the `patroni` port has the same distance from the `peer` port.
+        _, patroni_port = split_address(section.patroni_listen)
+        _, peer_port = split_address(section.peer_listen)
+        offset = patroni_port - peer_port
         hosts = {name: split_address(address) for name, address in self.peers.items()}
         self.addresses = {name: join_address(host, port + offset) for name, (host, port) in hosts.items()}
         """The address of each member's `patroni` port."""
@@ -69,6 +73,7 @@ class Links:
         """The loopback address of Patroni itself, or empty while it is not running."""
         self.is_stopping = False
         self.is_older_copy: bool | None = None
+        """This member's value of `MemberStatus.is_older_copy`. None until the data has been checked."""
         self.has_failed_promotion = False
         """Whether the data has a timeline that kv lacks, and another member may take over. The observer resets it."""
         self.is_retrying_promotion = False
@@ -76,7 +81,9 @@ class Links:
         self.statuses: dict[str, MemberStatus] = {}
         """The status of each reachable member."""
         self._timeline_in_history = 0
+        """This member's latest timeline that was found in the key `history`, or 0."""
         self._polled_s: dict[str, float] = {}
+        """The time of each member's last successful poll."""
         self._replayed: asyncpg.Connection[asyncpg.Record] | None = None
         """A session that saw the end of the replay. Every restart of the server closes it, even that after a crash."""
         self._scheme = "http" if process.tls is None else "https"
@@ -111,24 +118,30 @@ class Links:
 
         No replica can then confirm a commit on a timeline that kv does not have. Raises ConnectionRejected.
         """
-        if not (address := self.peers.get(parameters.get("application_name", ""))):
+        address = self.peers.get(parameters.get("application_name", ""))
+        if not address:
             return
         if self._partitions is not None:
-            client.transport = await self._partitions.adopt(client.transport, split_address(address)[1])
-        deadline_s = (clock := self._process.runtime.clock).monotonic_s() + PROMOTION_S_MAX
-        while "replication" in parameters and not self.statuses.get(self._node, MemberStatus()).is_leader:
+            _, peer_port = split_address(address)
+            client.transport = await self._partitions.adopt(client.transport, peer_port)
+        if "replication" not in parameters:
+            return
+        clock = self._process.runtime.clock
+        deadline_s = clock.monotonic_s() + PROMOTION_S_MAX
+        while not self.statuses.get(self._node, MemberStatus()).is_leader:
             if clock.monotonic_s() > deadline_s:
                 raise ConnectionRejected("57P03", f"{self._node} is not the primary yet")
             await asyncio.sleep(REPLAY_POLL_S)
 
     async def request(self, member: str, method: str, target: str, body: bytes, within_s: float) -> FetchResponse:
         """Sends a request to another node, or to the local Patroni if `member` is this node. Raises FetchFailed."""
-        if not (address := self.local_address if member == self._node else self.addresses[member]):
+        address = self.local_address if member == self._node else self.addresses[member]
+        if not address:
             raise FetchFailed("Patroni is not running") from ConnectionRefusedError()
         headers = [("authorization", _basic(self._node, self.password)), ("content-type", JSON)]
         request = prepare_request(parse_url(f"{self._scheme}://{address}{target}"), method, headers, body)
         tls = None if self._process.tls is None else self._process.tls.client_context("http/1.1")
-        host = split_address(self.addresses[member])[0]
+        host, _ = split_address(self.addresses[member])
         net = self._process.runtime.net
         return await fetch(net, request, within_s=within_s, limits=FetchLimits(), tls=tls, server_hostname=host)
 
@@ -145,40 +158,58 @@ class Links:
             else:
                 status = msgspec.json.decode(response.body, type=MemberStatus)
                 if member == self._node:
-                    is_promoted = response.status == 200 and status.role == "primary"  # 200 precedes the promotion.
-                    status = replace(status, is_leader=is_promoted and await self._is_in_history(status))
-                    if response.status == 200 or derive_roles(self.statuses).primary not in ("", member):
-                        self.is_retrying_promotion = False
-                    has_lost = response.status != 200 and not self.is_retrying_promotion
-                    self.has_failed_promotion = was_promoting and has_lost
-                    if status.is_leader:
-                        self.end_promotion()
+                    status = await self._track_promotion(
+                        status, holds_leader_key=response.status == 200, was_promoting=was_promoting
+                    )
                 self._polled_s[member] = self._process.runtime.clock.monotonic_s()
                 self.statuses[member] = status
-        if self._process.runtime.clock.monotonic_s() - self._polled_s.get(member, 0.0) > STATUS_AGE_S_MAX:
+        status_age_s = self._process.runtime.clock.monotonic_s() - self._polled_s.get(member, 0.0)
+        if status_age_s > STATUS_AGE_S_MAX:
             self.statuses.pop(member, None)
+
+    async def _track_promotion(
+        self, status: MemberStatus, *, holds_leader_key: bool, was_promoting: bool
+    ) -> MemberStatus:
+        """Updates the state of this member's promotion, and returns its status with `is_leader` set."""
+        is_leader = False
+        if holds_leader_key and status.role == "primary":  # Patroni takes the key before the promotion.
+            is_leader = await self._is_in_history(status)
+        if holds_leader_key or derive_roles(self.statuses).primary not in ("", self._node):
+            self.is_retrying_promotion = False  # The election has ended.
+        has_lost = not holds_leader_key and not self.is_retrying_promotion
+        self.has_failed_promotion = was_promoting and has_lost
+        if is_leader:
+            self.end_promotion()
+        return replace(status, is_leader=is_leader)
 
     async def _is_in_history(self, primary: MemberStatus) -> bool:
         """Returns whether kv has the primary's timeline. Until then the former primary could still win an election."""
         if primary.timeline and primary.timeline != self._timeline_in_history:
-            file = read_server_file(self._instance.node_dir / DATA / f"pg_wal/{primary.timeline:08X}.history", 1 << 24)
+            path = self._instance.node_dir / DATA / f"pg_wal/{primary.timeline:08X}.history"
+            history_file = read_server_file(path, HISTORY_BYTES_MAX)
             with suppress(KvError):
-                found = await self._kv.range(pb.RangeRequest(key=PATRONI_PREFIX + b"history"))
-                if has_same_parent(found.kvs[0].value if found.kvs else b"", file):
+                response = await self._kv.range(pb.RangeRequest(key=PATRONI_PREFIX + b"history"))
+                history_key = response.kvs[0].value if response.kvs else b""
+                if has_same_parent(history_key, history_file):
                     self._timeline_in_history = primary.timeline
         return primary.timeline == self._timeline_in_history
 
     async def observe_replay(self) -> None:
         """Detects, after each start of the server as a replica, that it has replayed all of its own WAL."""
         while True:
-            own = self.statuses.get(self._node, MemberStatus())
-            if (own.state, own.role) == ("running", "replica"):
+            status = self.statuses.get(self._node, MemberStatus())
+            if status.state == "running" and status.role == "replica":
                 with suppress(*CONNECTION_ERRORS):
                     async with self._instance.connect() as connection:
-                        while not connection.is_closed():
-                            if self._replayed is not connection and await connection.fetchval(REPLAY_HAS_ENDED):
-                                self._replayed = connection
-                            await asyncio.sleep(REPLAY_POLL_S)
+                        await self._poll_replay_until_closed(connection)
+            await asyncio.sleep(REPLAY_POLL_S)
+
+    async def _poll_replay_until_closed(self, connection: "asyncpg.Connection[asyncpg.Record]") -> None:
+        while not connection.is_closed():
+            if self._replayed is not connection:
+                has_replay_ended = await connection.fetchval(REPLAY_HAS_ENDED)
+                if has_replay_ended:
+                    self._replayed = connection
             await asyncio.sleep(REPLAY_POLL_S)
 
     async def _serve(self, request: Request) -> Response:
@@ -204,13 +235,15 @@ class Links:
             return Response(200, msgspec.json.encode(self.own_status()))
         try:
             if self._partitions is not None and user in self.peers:
-                await self._partitions.wait_for_link(split_address(self.peers[user])[1])
+                _, peer_port = split_address(self.peers[user])
+                await self._partitions.wait_for_link(peer_port)
             replayed = self._replayed
             response = await self.request(self._node, request.method, request.target, request.body, REQUEST_S_MAX)
         except (FetchFailed, TimeoutError, ValueError) as error:
             raise HttpError(502, f"the request did not reach Patroni: {error}") from None
-        # The response is a vote. Until the replay ends, its position omits commits that this member has confirmed.
-        is_early = request.target == "/patroni" and user in self.peers and (replayed is None or replayed.is_closed())
+        # Until the replay ends, the position in a vote omits commits that this member has confirmed.
+        is_vote = request.target == "/patroni" and user in self.peers
+        is_early = is_vote and (replayed is None or replayed.is_closed())
         if is_early and msgspec.json.decode(response.body, type=MemberStatus).role != "primary":
             raise HttpError(502, "the server has not replayed its WAL yet")
         headers = [("lsn", value) for value in response.headers.get_all("lsn")]
@@ -224,4 +257,5 @@ class Links:
 
 
 def _basic(user: object, password: object) -> str:
-    return f"Basic {b64encode(f'{user}:{password}'.encode()).decode()}"
+    credentials = b64encode(f"{user}:{password}".encode()).decode()
+    return f"Basic {credentials}"

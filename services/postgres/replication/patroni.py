@@ -100,8 +100,10 @@ class PatroniServer:
         process.internal_ports.append(self.links.port)
         self._parameters = settings.PARAMETERS | server_parameters(config.postgres)
         self._waiting_for = ""
+        """The subject of the wait that delays the start of Patroni, or empty once it has started."""
         self._has_applied_settings = False
         self._needs_clone = False
+        """Whether the data must be deleted before the next start of Patroni."""
 
     @property
     def unready_reason(self) -> str:
@@ -122,11 +124,13 @@ class PatroniServer:
                 "tables to pg_default, and drop them"
             )
         files = {"cacert": tls.ca_file, "cert": tls.certificate_file, "key": tls.key_file} if tls.ca_file else {}
-        document = self._client_configuration("patronictl", {name: os.path.abspath(files[name]) for name in files})
-        (path := instance.node_dir / "patronictl.yml").touch(0o600)
+        absolute_files = {name: os.path.abspath(file) for name, file in files.items()}
+        document = self._client_configuration("patronictl", absolute_files)
+        path = instance.node_dir / "patronictl.yml"
+        path.touch(0o600)
         path.write_bytes(msgspec.json.encode(document))
         self._tls = {
-            name: await self._write(name, Path(path).read_text(encoding="utf-8")) for name, path in files.items()
+            name: await self._write(name, Path(file).read_text(encoding="utf-8")) for name, file in files.items()
         }
 
     async def run(self) -> None:
@@ -170,43 +174,76 @@ class PatroniServer:
         await self._write("pg_ident.conf", "")
         text = format_parameters(self._parameters, instance.data)
         await self._write(settings.INCLUDED_FILE, text + settings.SYNCHRONOUS_DEFAULT)
-        option = f"--config-file={await self._write('postgresql.conf', text)}"
-        await instance.run("sh", "-c", PREPARE_FILES, instance.data, option, MEMBER_PARAMETERS)
-        is_copy = begin_run(instance, (await self._read_key(position_key(self._node))).value)
+        config_file = await self._write("postgresql.conf", text)
+        config_option = f"--config-file={config_file}"
+        await instance.run("sh", "-c", PREPARE_FILES, instance.data, config_option, MEMBER_PARAMETERS)
+        is_copy = await self._begin_run()
         links.is_older_copy = is_copy or (links.is_promoting and instance.has_data)
-        if (is_origin := await self._is_origin()) and not instance.has_data:
+        is_origin = await self._is_origin()
+        if is_origin and not instance.has_data:
             await instance.initialize()
         if instance.has_data:
-            # Patroni would ignore invalid parameters. Computing the size also loads shared_preload_libraries.
-            major = instance.installation.major
-            check = "-C", "shared_memory_size" if major >= 15 else "port", option
-            await start_with_fallback(instance, check, instance.run)
-            if is_origin and not self._is_replica:
-                await instance.run_single_user(settings.setup_script(instance.login[1], major), option)
-            # The members would share a tablespace's directory, and Patroni deletes it with any member's data.
-            await instance.run("chmod", "a-w", f"{instance.data}/pg_tblspc")  # A clone inherits the mode.
-        while not instance.has_data and not self._routing.roles.primary:  # A clone fails if its source is promoted.
-            await self._wait_for("a primary to clone")
-        if not instance.has_data and (source := links.statuses.get(self._routing.roles.primary)):
-            instance.select_installation(source.server_version // 10000)
-        # If the keys name this member as the former primary, Patroni would promote a backup without a comparison.
-        while not is_origin and instance.is_backup and not self._routing.roles.primary and self._has_started_peer():
-            await self._wait_for("a primary to follow")
+            await self._prepare_data(config_option, is_origin=is_origin)
+        await self._wait_for_clone_source()
         if not is_origin:
+            # If the keys name this member as the former primary, Patroni would promote a backup without a comparison.
+            while instance.is_backup and not self._routing.roles.primary and self._has_started_peer():
+                await self._wait_for("a primary to follow")
             await self._hold_older_copy()
         if not instance.has_data:
             links.end_promotion()
         links.is_retrying_promotion = links.is_promoting
+        await self._prepare_keys(config_option, is_origin=is_origin)
+        await self._spawn_patroni()
+        return not links.is_stopping
+
+    async def _begin_run(self) -> bool:
+        """Records a new run in the node's directory. Returns whether the directory is an older copy."""
+        record = await self._read_key(position_key(self._node))
+        return begin_run(self.instance, record.value)
+
+    async def _prepare_data(self, config_option: str, *, is_origin: bool) -> None:
+        """Validates the parameters, creates Patroni's role on the origin, and prevents the creation of tablespaces."""
+        instance = self.instance
+        major = instance.installation.major
+        # Patroni would ignore invalid parameters. Computing the size also loads shared_preload_libraries.
+        parameter = "shared_memory_size" if major >= 15 else "port"
+        await start_with_fallback(instance, ("-C", parameter, config_option), instance.run)
+        if is_origin and not self._is_replica:
+            _, password = instance.login
+            await instance.run_single_user(settings.setup_script(password, major), config_option)
+        # The members would share a tablespace's directory, and Patroni deletes it with any member's data.
+        await instance.run("chmod", "a-w", f"{instance.data}/pg_tblspc")  # A clone inherits the mode.
+
+    async def _wait_for_clone_source(self) -> None:
+        """Waits for a primary if this member has no data, and selects the programs of the primary's major version."""
+        instance = self.instance
+        while not instance.has_data and not self._routing.roles.primary:  # A clone fails if its source is promoted.
+            await self._wait_for("a primary to clone")
+        source = self.links.statuses.get(self._routing.roles.primary)
+        if not instance.has_data and source:
+            instance.select_installation(major=source.server_version // 10000)
+
+    async def _prepare_keys(self, config_option: str, *, is_origin: bool) -> None:
+        """Updates the keys in kv, and turns a former primary into a replica if they describe an open election."""
+        instance = self.instance
         # Patroni does not start if its own member key names an address that responds.
         cluster_keys = CLUSTER_KEYS if is_origin else ()
         await self._update_keys(f"members/{self._node}", *cluster_keys)
         if instance.system_id and not is_origin:
             await self._recreate_keys()
-            is_open_election = UNKNOWN_LEADER.encode() in (await self._read_key("sync")).value
-            if is_open_election and not (self._is_replica or instance.is_backup):
-                await self._replay_as_replica(option)
-        with socket.create_server(("127.0.0.1", 0)) as unused:
-            address = f"127.0.0.1:{unused.getsockname()[1]}"
+            sync = await self._read_key("sync")
+            is_open_election = UNKNOWN_LEADER.encode() in sync.value
+            if is_open_election and not self._is_replica and not instance.is_backup:
+                await self._replay_as_replica(config_option)
+
+    async def _spawn_patroni(self) -> None:
+        """Writes Patroni's configuration file, and starts Patroni unless the node is stopping."""
+        instance = self.instance
+        links = self.links
+        with socket.create_server(("127.0.0.1", 0)) as probe:
+            _, free_port = probe.getsockname()
+        address = f"127.0.0.1:{free_port}"
         document = self._client_configuration(self._node, self._tls)
         document |= {
             "name": self._node,
@@ -216,17 +253,17 @@ class PatroniServer:
             "log": settings.LOG_SETTINGS,
         }
         path = await self._write("patroni.yml", msgspec.json.encode(document).decode())
-        if not links.is_stopping:
-            python, variables = python_command(instance.keeper)
-            variables = instance.environment | variables | {"PGAPPNAME": self._node}
-            # Patroni's driver parses no other style. The server inherits the variable, but its files take precedence.
-            variables["PGDATESTYLE"] = "ISO"
-            command = [*python, "-m", "patroni", path]
-            pid_file = f"{instance.data}/postmaster.pid"
-            instance.keeper.spawn(command, variables, abort_signal=signal.SIGKILL, pid_file=pid_file)
-            links.local_address = address
-            self._waiting_for = ""
-        return not links.is_stopping
+        if links.is_stopping:
+            return
+        python, variables = python_command(instance.keeper)
+        variables = instance.environment | variables | {"PGAPPNAME": self._node}
+        # Patroni's driver parses no other style. The server inherits the variable, but its files take precedence.
+        variables["PGDATESTYLE"] = "ISO"
+        command = [*python, "-m", "patroni", path]
+        pid_file = f"{instance.data}/postmaster.pid"
+        instance.keeper.spawn(command, variables, abort_signal=signal.SIGKILL, pid_file=pid_file)
+        links.local_address = address
+        self._waiting_for = ""
 
     @property
     def _is_replica(self) -> bool:
@@ -242,14 +279,18 @@ class PatroniServer:
         waited_s = 0.0
         # The keys in kv may be those of the cluster that a restored backup replaces, and would prevent its promotion.
         is_restored = self.instance.is_backup
-        while has_data or self._node == next(iter(self.links.peers)):
+        is_first_member = self._node == next(iter(self.links.peers))
+        while has_data or is_first_member:
             statuses = self.links.statuses
             if any(statuses[name].has_data for name in self._others if name in statuses):
                 break
-            if not (missing := [name for name in self._others if name not in statuses]):
+            missing = [name for name in self._others if name not in statuses]
+            if not missing:
                 return True
-            if has_data and not is_restored and waited_s > PEERS_S_MAX and (await self._read_key("initialize")).value:
-                break
+            if has_data and not is_restored and waited_s > PEERS_S_MAX:
+                initialize = await self._read_key("initialize")
+                if initialize.value:
+                    break
             await self._wait_for(" and ".join(missing))
             waited_s += UNREADY_POLL_S
         return False
@@ -262,31 +303,46 @@ class PatroniServer:
         treated alike.
         """
         links = self.links
-        instance = self.instance
         reason = "this member's promotion was interrupted" if links.is_promoting else "this member is an older copy"
         while links.is_older_copy:
             primary = self._routing.roles.primary  # A status can be several seconds old, unlike the key.
-            if primary in self._others and (await self._read_key("leader")).value == primary.encode():
-                _log.error("%s; deleting its data to clone the primary", reason)
-                await self._discard_data()  # pg_rewind sees only a divergence at which a timeline begins.
-                links.is_older_copy = begin_run(instance, (await self._read_key(position_key(self._node))).value)
-                return
+            if primary in self._others:
+                leader = await self._read_key("leader")
+                if leader.value == primary.encode():
+                    _log.error("%s; deleting its data to clone the primary", reason)
+                    await self._discard_data()  # pg_rewind sees only a divergence at which a timeline begins.
+                    links.is_older_copy = await self._begin_run()
+                    return
             others = {name: links.statuses.get(name, MemberStatus()) for name in self._others}
-            if not primary and all(each.is_older_copy is not None for each in others.values()):
-                current = current_members(instance.system_id, others)
-                is_newest = await self._has_newest_data(current)
-                own = replace(links.own_status(), is_older_copy=not (current and is_newest))
-                keys = dict.fromkeys(CLUSTER_KEYS, b"") | election_keys(instance.system_id, others | {self._node: own})
-                is_stored = (await self._read_key("sync")).value == keys["sync"]
-                if (is_stored or await self._write_keys("leader", 0, keys)) and is_newest:
-                    links.is_older_copy = own.is_older_copy
+            are_all_checked = all(status.is_older_copy is not None for status in others.values())
+            if not primary and are_all_checked:
+                may_compete = await self._open_election(others)
+                if may_compete:
                     return
             await self._wait_for(f"a primary or all members, because {reason}")
 
+    async def _open_election(self, others: dict[str, MemberStatus]) -> bool:
+        """Stores the keys of an election among all members. Returns whether this older copy may take part in it."""
+        instance = self.instance
+        current = current_members(instance.system_id, others)
+        is_newest = await self._has_newest_data(current)
+        counts_as_current = bool(current) and is_newest
+        own_status = replace(self.links.own_status(), is_older_copy=not counts_as_current)
+        statuses = others | {self._node: own_status}
+        keys = dict.fromkeys(CLUSTER_KEYS, b"") | election_keys(instance.system_id, statuses)
+        sync = await self._read_key("sync")
+        is_stored = sync.value == keys["sync"]
+        if not is_stored:
+            is_stored = await self._write_keys("leader", 0, keys)  # Revision 0 requires that there is no leader key.
+        if not is_stored or not is_newest:
+            return False
+        self.links.is_older_copy = own_status.is_older_copy
+        return True
+
     async def _has_newest_data(self, current: dict[str, MemberStatus]) -> bool:
         """Returns whether an older copy may have commits that the current members lack. Two of them lack none."""
-        records = [(await self._read_key(position_key(name))).value for name in current]
-        return len(current) < 2 and not any(ends_before(self.instance, each) for each in records)
+        records = [await self._read_key(position_key(name)) for name in current]
+        return len(current) < 2 and not any(ends_before(self.instance, record.value) for record in records)
 
     async def _replay_as_replica(self, option: str) -> None:
         """Turns a former primary into a replica. Patroni's crash recovery would append WAL, which wins elections."""
@@ -308,26 +364,29 @@ class PatroniServer:
 
     async def _recreate_keys(self) -> None:
         """Recreates the keys if they are lost, or describe data that no member has, as after undoing an upgrade."""
-        own = self.instance.system_id
-        while (stored := await self._read_key("initialize")).value != own.encode():
-            known = self.links.statuses | {self._node: self.links.own_status()}
-            if stored.value and any(each.system_id == stored.value.decode() for each in known.values()):
+        system_id = self.instance.system_id
+        while True:
+            stored = await self._read_key("initialize")
+            if stored.value == system_id.encode():
+                return
+            statuses = self.links.statuses | {self._node: self.links.own_status()}
+            if stored.value and any(status.system_id == stored.value.decode() for status in statuses.values()):
                 raise ServerError(
                     f"the data in {self.instance.node_dir} belongs to another cluster than that of the other members; "
                     "move it elsewhere to clone them, or replace their data too"
                 )
-            if missing := [name for name in self._others if name not in known]:
+            if missing := [name for name in self._others if name not in statuses]:
                 await self._wait_for(" and ".join(missing))
                 continue
-            values = dict.fromkeys(CLUSTER_KEYS, b"") | election_keys(own, known)
+            values = dict.fromkeys(CLUSTER_KEYS, b"") | election_keys(system_id, statuses)
             await self._write_keys("initialize", stored.mod_revision, values)
 
     async def _read_key(self, name: str) -> KeyValue:
         """Returns a key, whose value is empty if it is missing."""
         while True:
             try:
-                found = await self._kv.range(pb.RangeRequest(key=PATRONI_PREFIX + name.encode()))
-                return next(iter(found.kvs), KeyValue())
+                response = await self._kv.range(pb.RangeRequest(key=PATRONI_PREFIX + name.encode()))
+                return next(iter(response.kvs), KeyValue())
             except KvError:
                 await self._wait_for("kv")
 
@@ -335,7 +394,8 @@ class PatroniServer:
         """Writes the shared configuration and the node's marker, and deletes keys."""
         while True:
             stored = await self._read_key("config")
-            value = settings.shared_configuration(msgspec.json.decode(stored.value or b"{}"), self._parameters)
+            stored_config = msgspec.json.decode(stored.value or b"{}")
+            value = settings.shared_configuration(stored_config, self._parameters)
             values = dict.fromkeys(obsolete, b"") | {"config": msgspec.json.encode(value), self.links.marker: b"1"}
             if await self._write_keys("config", stored.mod_revision, values):
                 return
@@ -373,10 +433,12 @@ class PatroniServer:
             self._routing.lag_bytes = replication_lag(self.links.statuses)
             await asyncio.sleep(UNREADY_POLL_S if self.unready_reason else POLL_S)
 
-    async def _handle_fatal_line(self, own: MemberStatus) -> None:
+    async def _handle_fatal_line(self, status: MemberStatus) -> None:
         """Clones the primary again if it lacks WAL that this replica needs, which Patroni never does."""
-        if own.role != "replica" or own.replication_state or not WAL_MISSING.match(self.instance.fatal_line):
-            if own.state == "running":
+        is_stalled_replica = status.role == "replica" and not status.replication_state
+        lacks_wal = is_stalled_replica and WAL_MISSING.match(self.instance.fatal_line)
+        if not lacks_wal:
+            if status.state == "running":
                 self.instance.fatal_line = ""  # The server has started, so the error only ended a session.
         elif self.links.local_address and can_discard_data(self._node, self.links.statuses):
             _log.error("the primary lacks WAL that this replica needs; deleting its data to clone the primary")
@@ -385,10 +447,13 @@ class PatroniServer:
 
     async def _apply_settings(self) -> None:
         """Applies the settings that only a primary can apply, when this node first becomes one."""
-        while (first := self.links.statuses.get(self._node, MemberStatus())).state != "running":  # noqa: ASYNC110
+        while True:
+            status = self.links.statuses.get(self._node, MemberStatus())
+            if status.state == "running":
+                break
             await asyncio.sleep(UNREADY_POLL_S)
         # A replica cannot start with a lower limit, such as max_connections, than its primary had.
-        needs_restart = first.pending_restart
+        needs_restart = status.pending_restart
         while not self._has_applied_settings:
             await asyncio.sleep(UNREADY_POLL_S if self.unready_reason else POLL_S)
             if self._routing.roles.primary == self._node and not unready_reason(self._node, self.links.statuses):
@@ -411,7 +476,8 @@ class PatroniServer:
 
     async def _guard_directory(self) -> None:
         """Stops the node if HOME is deleted: the keeper's descriptor could not reach a new one."""
-        while (home := self.instance.node_dir / HOME).exists():  # noqa: ASYNC110
+        home = self.instance.node_dir / HOME
+        while home.exists():  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         raise ServerError(f"{home} was deleted; start the node again to clone the primary")
 

@@ -27,13 +27,14 @@ CHECKPOINT_OFFSET = 32
 
 
 class Record(msgspec.Struct, frozen=True):
-    """The run identifies a copy of a stopped member, and the other fields one from the same run."""
+    """A member's position in kv. `run` detects a copy from an earlier run, and the WAL fields one from the same run."""
 
     system_id: str
     run: str
     timeline: int
     position: int
     digest: str
+    """The digest of the WAL just before `position`."""
 
 
 def position_key(member: str) -> str:
@@ -44,13 +45,14 @@ def position_key(member: str) -> str:
 async def record_positions(node: str, instance: Instance, links: Links, kv: KvClient) -> None:
     """Records each position that the server reports. An older copy keeps its record until it has caught up."""
     key = PATRONI_PREFIX + position_key(node).encode()
-    recorded = (0, "")
+    recorded = (0, "")  # The last recorded position, and the address of the Patroni that reported it.
     while True:
         if links.is_older_copy and not unready_reason(node, links.statuses):
             links.is_older_copy = False
         xlog = links.statuses.get(node, MemberStatus()).xlog
         position = xlog.get("location") or xlog.get("replayed_location")
-        if position and links.local_address and (position, links.local_address) != recorded and not links.is_older_copy:
+        is_recordable = links.local_address and not links.is_older_copy
+        if position and is_recordable and (position, links.local_address) != recorded:
             put = pb.PutRequest(key=key, value=encode_record(instance, position))
             with suppress(KvError):
                 await kv.txn(pb.TxnRequest(success=[pb.RequestOp(request_put=put)]))
@@ -62,26 +64,29 @@ def begin_run(instance: Instance, stored: bytes) -> bool:
     """Returns whether the directory is an older copy, given the member's record, and adds a run identifier to it."""
     record = _decode(instance, stored)
     file = instance.node_dir / RUN_FILE
-    is_copy = bool(
-        record and instance.system_id and (record.run not in _runs(instance) or ends_before(instance, stored))
-    )
+    is_copy = False
+    if record is not None and instance.system_id:
+        is_copy = record.run not in _runs(instance) or ends_before(instance, stored)
     # The recorded run stays valid until the next record, and a record of the previous run may still be on its way.
-    kept = () if record is None or is_copy else (record.run, _runs(instance)[-1])
-    with (new := file.with_suffix(".new")).open("w") as output:
-        print(*kept, secrets.token_hex(8), file=output, flush=True)
+    valid_runs = () if record is None or is_copy else (record.run, _runs(instance)[-1])
+    new_file = file.with_suffix(".new")
+    with new_file.open("w") as output:
+        print(*valid_runs, secrets.token_hex(8), file=output, flush=True)
         sync_file(output.fileno())
-    new.replace(file)
+    new_file.replace(file)
     sync_directory(instance.node_dir)
     return is_copy
 
 
 def ends_before(instance: Instance, stored: bytes) -> bool:
     """Returns whether the data ends before a record of the same cluster."""
-    if (record := _decode(instance, stored)) is None or not instance.system_id:
+    record = _decode(instance, stored)
+    if record is None or not instance.system_id:
         return False
     field = read_server_file(instance.node_dir / DATA / "global" / "pg_control", 8, CHECKPOINT_OFFSET)
+    checkpoint_position = int.from_bytes(field, sys.byteorder)
     # A later checkpoint removes WAL, and a later timeline can replace it.
-    if int.from_bytes(field, sys.byteorder) >= record.position or instance.wal_timeline > record.timeline:
+    if checkpoint_position >= record.position or instance.wal_timeline > record.timeline:
         return False
     return _digest(instance, record.position) != record.digest
 
@@ -103,6 +108,7 @@ def _decode(instance: Instance, stored: bytes) -> Record | None:
 
 
 def _runs(instance: Instance) -> list[str]:
+    """Returns the identifiers in RUN_FILE, oldest first, or one empty identifier if there are none."""
     return read_server_file(instance.node_dir / RUN_FILE).decode(errors="replace").split() or [""]
 
 
@@ -111,10 +117,12 @@ def _digest(instance: Instance, position: int) -> str:
     sample = b""
     with suppress(OSError, ValueError, ZeroDivisionError):
         segments = list((instance.node_dir / DATA / "pg_wal").glob(24 * "[0-9A-F]"))
-        size = max(segments).lstat().st_size
+        segment_bytes = max(segments).lstat().st_size
+        # A segment's name has three parts: the timeline, the position's high 32 bits, and the segment number in them.
         high, low = divmod(position - 1, 1 << 32)
-        path = max(each for each in segments if each.name.endswith(f"{high:08X}{low // size:08X}"))
-        end = low % size + 1
+        name_suffix = f"{high:08X}{low // segment_bytes:08X}"
+        path = max(segment for segment in segments if segment.name.endswith(name_suffix))
+        end = low % segment_bytes + 1
         count = min(SAMPLE_BYTES, end)
         sample = read_server_file(path, count, end - count)
     return hashlib.sha256(sample).hexdigest()

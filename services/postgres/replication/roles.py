@@ -43,17 +43,20 @@ class MemberStatus(msgspec.Struct, frozen=True):
 
 def derive_roles(members: Mapping[str, MemberStatus]) -> Roles:
     """Returns the roles of the reachable members. While there is a primary, only streaming replicas serve reads."""
-    running = {name: each for name, each in sorted(members.items()) if each.state == "running"}
-    primaries = [name for name, each in running.items() if each.role == "primary" and each.is_leader]
+    running = {name: status for name, status in sorted(members.items()) if status.state == "running"}
+    primaries = [name for name, status in running.items() if status.role == "primary" and status.is_leader]
     primary = max(primaries, key=lambda name: running[name].timeline or 0, default="")
-    replicas = [name for name, each in running.items() if each.role == "replica"]
-    return Roles(primary, tuple(name for name in replicas if not primary or running[name].replication_state))
+    replicas = [name for name, status in running.items() if status.role == "replica"]
+    if primary:
+        replicas = [name for name in replicas if running[name].replication_state]
+    return Roles(primary, tuple(replicas))
 
 
 def replication_lag(members: Mapping[str, MemberStatus]) -> dict[str, int]:
     """Returns the bytes of the primary's WAL that each running replica has not replayed, as of the latest polls."""
-    written = members.get(derive_roles(members).primary, MemberStatus()).xlog.get("location")
-    replayed = {name: each.xlog.get("replayed_location") for name, each in members.items()}
+    primary = members.get(derive_roles(members).primary, MemberStatus())
+    written = primary.xlog.get("location")
+    replayed = {name: status.xlog.get("replayed_location") for name, status in members.items()}
     return {name: max(0, written - position) for name, position in replayed.items() if written and position}
 
 
@@ -62,17 +65,20 @@ def can_discard_data(node: str, members: Mapping[str, MemberStatus]) -> bool:
 
     A server that cannot finish its start reports no position, and counts as having the least WAL.
     """
-    if (status := members.get(node, MemberStatus())).state != "starting" and not status.xlog.get("replayed_location"):
+    own_status = members.get(node, MemberStatus())
+    if own_status.state != "starting" and not own_status.xlog.get("replayed_location"):
         return False
-    primary = derive_roles(members).primary
-    positions = {name: (each.xlog.get("replayed_location") or 0, name) for name, each in members.items()}
-    return primary not in ("", node) and any(each[0] and each > positions[node] for each in positions.values())
+    if derive_roles(members).primary in ("", node):
+        return False
+    positions = {name: status.xlog.get("replayed_location") or 0 for name, status in members.items()}
+    # The name breaks a tie between equal positions.
+    return any(position and (position, name) > (positions[node], node) for name, position in positions.items())
 
 
 def current_members(system_id: str, members: Mapping[str, MemberStatus]) -> dict[str, MemberStatus]:
     """Returns the members that have this cluster's data, and not just a backup or an older copy of it."""
-    own = {name: each for name, each in members.items() if each.system_id == system_id}
-    return {name: each for name, each in own.items() if each.wal_timeline and not each.is_older_copy}
+    same_cluster = {name: status for name, status in members.items() if status.system_id == system_id}
+    return {name: status for name, status in same_cluster.items() if status.wal_timeline and not status.is_older_copy}
 
 
 def election_keys(system_id: str, members: Mapping[str, MemberStatus]) -> dict[str, bytes]:
@@ -82,7 +88,7 @@ def election_keys(system_id: str, members: Mapping[str, MemberStatus]) -> dict[s
     vote. `sync` alone would still let it win. `history` prevents that, and the new primary rewrites it.
     """
     candidates = current_members(system_id, members) or members
-    timelines = {name: each.wal_timeline for name, each in candidates.items() if each.system_id == system_id}
+    timelines = {name: status.wal_timeline for name, status in candidates.items() if status.system_id == system_id}
     newest = max(timelines.values())
     voters = sorted(name for name in timelines if timelines[name] == newest)
     sync = {"leader": UNKNOWN_LEADER, "sync_standby": ",".join(voters), "quorum": len(voters) - 1}
@@ -96,18 +102,20 @@ def election_keys(system_id: str, members: Mapping[str, MemberStatus]) -> dict[s
 
 def has_same_parent(history_key: bytes, history_file: bytes) -> bool:
     """Returns whether Patroni's key `history` ends with the same timeline as a timeline's history file."""
-    stored = [line[0] for line in msgspec.json.decode(history_key or b"[]")]
-    return stored[-1:] == [int(each) for each in re.findall(rb"(?m)^(\d+)\t", history_file)[-1:]]
+    key_timelines = [entry[0] for entry in msgspec.json.decode(history_key or b"[]")]
+    file_timelines = re.findall(rb"(?m)^(\d+)\t", history_file)
+    # Both slices are empty if there is no earlier timeline.
+    return key_timelines[-1:] == [int(timeline) for timeline in file_timelines[-1:]]
 
 
 def unready_reason(node: str, members: Mapping[str, MemberStatus], fatal_line: str = "") -> str:
     """Returns why a commit through a node would not return, or why its replica cannot take over; otherwise ""."""
-    own = members.get(node, MemberStatus())
+    status = members.get(node, MemberStatus())
     roles = derive_roles(members)
-    if WAL_MISSING.match(fatal_line) and roles.primary not in ("", node) and not own.replication_state:
+    if WAL_MISSING.match(fatal_line) and roles.primary not in ("", node) and not status.replication_state:
         return f"{roles.primary} lacks WAL that it needs; it is cloned when another replica has more WAL"
-    if own.state != "running":
-        return f"the server's state is '{own.state}'" + (f" after {fatal_line}" if fatal_line else "")
+    if status.state != "running":
+        return f"the server's state is '{status.state}'" + (f" after {fatal_line}" if fatal_line else "")
     if not roles.primary:
         return "waiting for a primary"
     synchronous = {
@@ -115,6 +123,7 @@ def unready_reason(node: str, members: Mapping[str, MemberStatus], fatal_line: s
     }
     if synchronous.isdisjoint(roles.replicas):
         return "waiting for a synchronous replica"
-    if node != roles.primary and not (node in roles.replicas and (own.quorum_standby or own.cluster_unlocked)):
+    can_take_over = node in roles.replicas and (status.quorum_standby or status.cluster_unlocked)
+    if node != roles.primary and not can_take_over:
         return f"waiting to stream from {roles.primary}"
     return ""

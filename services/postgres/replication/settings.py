@@ -57,18 +57,23 @@ def derive_password(section: PostgresSection, purpose: str) -> str:
 
 def setup_script(password: str, major: int) -> str:
     """Returns the script for single-user mode that creates or replaces ROLE, and creates DATABASE."""
-    values = SESSION_SETTINGS | ({"transaction_timeout": "0"} if major >= 17 else {})
+    values = dict(SESSION_SETTINGS)
+    if major >= 17:
+        values["transaction_timeout"] = "0"
+    assignments = [f"{name}={value}" for name, value in values.items()]
+    # The role is created under a temporary name, and then gets its reserved name and OID in the catalog.
+    create_role = superuser_sql(f"new_{ROLE}", password)
     statements = [
         f"DELETE FROM pg_authid WHERE oid = {ROLE_OID}",  # noqa: S608
         f"DELETE FROM pg_db_role_setting WHERE setrole = {ROLE_OID}",  # noqa: S608
         f"UPDATE pg_authid SET oid = {ROLE_OID}, rolname = '{ROLE}' WHERE rolname = 'new_{ROLE}'",  # noqa: S608
-        f"INSERT INTO pg_db_role_setting VALUES (0, {ROLE_OID}, ARRAY{list(map('='.join, values.items()))})",  # noqa: S608
+        f"INSERT INTO pg_db_role_setting VALUES (0, {ROLE_OID}, ARRAY{assignments})",  # noqa: S608
     ]
     if major < 15:  # Later versions pin every OID below 12000.
         statements.append(f"INSERT INTO pg_shdepend VALUES (0, 0, 0, 0, 'pg_authid'::regclass, {ROLE_OID}, 'p')")  # noqa: S608
-    # A restored backup may have it already.
-    database = f"CREATE DATABASE {DATABASE} TEMPLATE template0 IS_TEMPLATE true CONNECTION LIMIT 0"
-    return f"{superuser_sql(f'new_{ROLE}', password)}{'; '.join(statements)}\nSET exit_on_error = off\n{database}\n"
+    create_database = f"CREATE DATABASE {DATABASE} TEMPLATE template0 IS_TEMPLATE true CONNECTION LIMIT 0"
+    # Errors are ignored in the last statement, because a restored backup may have the database already.
+    return f"{create_role}{'; '.join(statements)}\nSET exit_on_error = off\n{create_database}\n"
 
 
 def shared_configuration(stored: Mapping[str, Any], parameters: Mapping[str, str]) -> dict[str, Any]:
@@ -92,7 +97,8 @@ def postgresql_section(
     instance: Instance, address: str, parameters: Mapping[str, str], tls: Mapping[str, str]
 ) -> dict[str, Any]:
     """Returns the section `postgresql` of a member whose peer port has this address."""
-    login = dict(zip(("username", "password"), instance.login, strict=True))
+    username, password = instance.login
+    login = {"username": username, "password": password}
     if tls:
         login |= {"sslmode": "verify-ca", "sslrootcert": tls["cacert"], "sslcert": tls["cert"], "sslkey": tls["key"]}
     return {

@@ -55,32 +55,42 @@ def find_installation(bin_dir: str = "", data_dir: Path | None = None, major: in
     If the node's `data_dir` has data, only its major version qualifies; otherwise only `major` does.
     Raises ValueError with the remedy.
     """
-    major = (data_dir and data_major(data_dir)) or major
-    found = []
-    conda = [f"{prefix}/bin" for prefix in (os.environ.get("CONDA_PREFIX"), sys.prefix, sys.base_prefix) if prefix]
-    usual = sorted((path for each in USUAL_DIRECTORIES for path in glob(each)), key=_numbers_in, reverse=True)
-    directories = [bin_dir] if bin_dir else [*filter(os.path.isabs, os.get_exec_path()), *conda, *usual]
+    if data_dir is not None:
+        major = data_major(data_dir) or major
+    other_versions = []
+    directories = [bin_dir] if bin_dir else _search_directories()
     for directory in directories:
         installation = _inspect(directory)
         if installation is None or installation.major < MAJOR_MIN:
             continue
         if major in (None, installation.major):
             return installation
-        found.append(installation)
-    if found:
+        other_versions.append(installation)
+    if other_versions:
+        other = other_versions[0]
         raise ValueError(
-            f"the data in {data_dir} was written by PostgreSQL {major}, but {found[0].bin_dir} has version "
-            f"{found[0].major}. Set postgres.bin_dir to an installation of version {major}. To upgrade, start with "
+            f"the data in {data_dir} was written by PostgreSQL {major}, but {other.bin_dir} has version "
+            f"{other.major}. Set postgres.bin_dir to an installation of version {major}. To upgrade, start with "
             "that version, save the output of `pg_dumpall`, run `orrery down`, move the directories data/postgres-* "
             "elsewhere, start with the new version, and load the dump with `psql`. See docs/upgrading.md"
         )
     if bin_dir:
         raise ValueError(f"postgres.bin_dir: {bin_dir} has no `postgres` and `initdb` of version {MAJOR_MIN} or later")
     commands = (command for manager, command in _INSTALL_COMMANDS.items() if shutil.which(manager))
+    command = next(commands, "conda install -c conda-forge postgresql")
+    version = major or f"{MAJOR_MIN} or later"
     raise ValueError(
-        f"postgres needs PostgreSQL {major or f'{MAJOR_MIN} or later'}, which is not installed; run "
-        f"`{next(commands, 'conda install -c conda-forge postgresql')}`, or set postgres.bin_dir"
+        f"postgres needs PostgreSQL {version}, which is not installed; run `{command}`, or set postgres.bin_dir"
     )
+
+
+def _search_directories() -> list[str]:
+    """Returns the directories of PATH, then those of conda and Python, then the usual ones, newest version first."""
+    on_path = filter(os.path.isabs, os.get_exec_path())
+    conda = [f"{prefix}/bin" for prefix in (os.environ.get("CONDA_PREFIX"), sys.prefix, sys.base_prefix) if prefix]
+    usual = [path for pattern in USUAL_DIRECTORIES for path in glob(pattern)]
+    usual.sort(key=_numbers_in, reverse=True)
+    return [*on_path, *conda, *usual]
 
 
 def data_major(data_dir: Path) -> int | None:
@@ -109,6 +119,7 @@ def _inspect(directory: str) -> Installation | None:
     with suppress(OSError, subprocess.SubprocessError):
         if server.with_name("initdb").exists():
             output = subprocess.run([server, "--version"], capture_output=True, cwd="/", timeout=30, check=True).stdout
-            if version := re.search(r"\(PostgreSQL\) ((\d+)\S{0,20})", output.decode(errors="replace")):
-                return Installation(server.parent, int(version[2]), version[1])
+            if match := re.search(r"\(PostgreSQL\) ((\d+)\S{0,20})", output.decode(errors="replace")):
+                version, major = match.groups()
+                return Installation(server.parent, int(major), version)
     return None

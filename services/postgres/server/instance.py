@@ -28,6 +28,7 @@ from services.postgres.server.parameters import INITDB_FILE, UNRECORDED_SESSION,
 from services.postgres.server.progress import Progress
 
 QUERY_S_MAX = 5.0
+CREATE_DATABASE_S_MAX = 12 * QUERY_S_MAX
 CONNECTION_ERRORS = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
 _INHERITED_VARIABLES = ("LD_LIBRARY_PATH", "LOCALE_ARCHIVE", "LOCPATH")
 _LOG_LINE = re.compile(r"(?:\[(\d{1,10})\] )?([A-Z]{3,9})\d?: ")
@@ -86,22 +87,17 @@ class Instance:
         self.select_installation()
         home = self.node_dir / HOME
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._initdb_options = ["--encoding=UTF8", f"--locale={default_locale()}", f"--username={self.section.user}"]
-        self._initdb_options.append("--data-checksums")
-        if is_fsync_disabled():
-            self._initdb_options.append("--no-sync")
-        self._initdb_options += [*self.section.initdb_options, "--auth=reject"]
-        self._icu_fallback = icu_fallback(self.installation.major, self.section.initdb_options)
-        inputs = [*self._initdb_options, self._icu_fallback]
-        self._archive = archive_path(self.installation, inputs) if is_fsync_disabled() else None
+        self._plan_initdb()
         cache = [] if self._archive is None else [str(self._archive.parent)]
         locales = self.node_dir / "locales"
         locales.mkdir(exist_ok=True)
         await self.keeper.start(str(self.node_dir / "lock"), [str(home), str(locales), *cache, *shared_directories])
-        if not (identity := self.node_dir / "identity.json").exists():  # It marks the directory as Orrery's.
+        identity = self.node_dir / "identity.json"
+        if not identity.exists():  # It marks the directory as Orrery's.
             identity.write_text('{"format": 1}\n')
         await asyncio.to_thread(_change_owner, home, self.keeper.account)
-        if (initial := self.node_dir / INITIAL_DATA).exists() and not self.has_data:
+        initial = self.node_dir / INITIAL_DATA
+        if initial.exists() and not self.has_data:
             await asyncio.to_thread(_change_owner, initial, self.keeper.account)
             initial.rename(self.node_dir / DATA)
             self._sync_directories()
@@ -116,6 +112,20 @@ class Instance:
         await self.run("rm", "-rf", f"{self.data}/postmaster.pid", f"{self.data}.new")
         if self.has_data:  # The data may be that of a replicated member, which cannot create tablespaces.
             await self.run("sh", "-c", '[ ! -d "$0" ] || chmod u+w "$0"', f"{self.data}/pg_tblspc")
+        await self._copy_tls_files()
+
+    def _plan_initdb(self) -> None:
+        """Determines the options of initdb, and the archive that caches its result while fsync is disabled."""
+        self._initdb_options = ["--encoding=UTF8", f"--locale={default_locale()}", f"--username={self.section.user}"]
+        self._initdb_options.append("--data-checksums")
+        if is_fsync_disabled():
+            self._initdb_options.append("--no-sync")
+        self._initdb_options += [*self.section.initdb_options, "--auth=reject"]
+        self._icu_fallback = icu_fallback(self.installation.major, self.section.initdb_options)
+        inputs = [*self._initdb_options, self._icu_fallback]
+        self._archive = archive_path(self.installation, inputs) if is_fsync_disabled() else None
+
+    async def _copy_tls_files(self) -> None:
         self.tls_parameters = {"ssl": "on" if self._tls.certificate_file else "off"}
         """The parameters with which the server presents the proxy's certificate, as channel binding requires."""
         for name, file in (("ssl_cert_file", self._tls.certificate_file), ("ssl_key_file", self._tls.key_file)):
@@ -139,7 +149,8 @@ class Instance:
     def system_id(self) -> str:
         """The identifier that initdb gave the data, which clones share. It is empty without complete data."""
         first_field = read_server_file(self.node_dir / DATA / "global" / "pg_control", 8)
-        return str(int.from_bytes(first_field, sys.byteorder) or "")
+        identifier = int.from_bytes(first_field, sys.byteorder)
+        return str(identifier) if identifier else ""
 
     @property
     def is_backup(self) -> bool:
@@ -151,7 +162,7 @@ class Instance:
         """The newest timeline of which the data has WAL, or 0. Even a diverged server has newer history files."""
         segments = (self.node_dir / DATA / "pg_wal").glob(24 * "[0-9A-F]")
         with suppress(OSError):
-            return max((int(each.name[:8], 16) for each in segments), default=0)
+            return max((int(segment.name[:8], 16) for segment in segments), default=0)
         return 0
 
     def spawn(self, *command: str, stdin: str = "") -> None:
@@ -205,12 +216,16 @@ class Instance:
         """Runs each line as a transaction in single-user mode, which needs no login. The server must be stopped."""
         overrides = ("exit_on_error=on", *_PASSWORD_SETTINGS)
         command = [self.installation.program("postgres"), "--single", "-D", self.data, *options]
-        await self.run(*command, *(f"--{each}" for each in overrides), "template0", stdin=script)
+        await self.run(*command, *(f"--{setting}" for setting in overrides), "template0", stdin=script)
 
     async def update_superuser(self) -> None:
         """Creates or updates `postgres.user` through a connection as `login`. The server must be the primary."""
         async with self.connect() as connection:
-            await connection.execute(";".join("SET {} = '{}'".format(*each.split("=")) for each in _PASSWORD_SETTINGS))
+            statements = []
+            for setting in _PASSWORD_SETTINGS:
+                name, value = setting.split("=")
+                statements.append(f"SET {name} = '{value}'")
+            await connection.execute(";".join(statements))
             await connection.execute(superuser_sql(self.section.user, self.section.superuser_password))
 
     @asynccontextmanager
@@ -232,7 +247,7 @@ class Instance:
         async with self.connect() as connection:
             if not await connection.fetchval("SELECT true FROM pg_database WHERE datname = $1", name):
                 statement = f"CREATE DATABASE {_quote_identifier(name)} OWNER {_quote_identifier(self.section.user)}"
-                await connection.execute(statement, timeout=12 * QUERY_S_MAX)
+                await connection.execute(statement, timeout=CREATE_DATABASE_S_MAX)
 
     async def _provide_locales(self, directory: Path) -> None:
         names = required_locales(self.node_dir, (*self.section.initdb_options, *self.section.parameters))
@@ -258,20 +273,20 @@ class Instance:
     async def _extract_archive(self) -> bool:
         if self._archive is not None and self._archive.exists():
             with suppress(ServerError):
-                await self.run(
-                    "tar", "-xf", f"{self.keeper.path(str(self._archive.parent))}/{self._archive.name}", "-C", self.home
-                )
+                directory = self.keeper.path(str(self._archive.parent))
+                await self.run("tar", "-xf", f"{directory}/{self._archive.name}", "-C", self.home)
                 return True
             await self.run("rm", "-rf", f"{self.data}.new")
         return False
 
     async def _connect(self, database: str) -> "asyncpg.Connection[asyncpg.Record]":
+        user, password = self.login
         # asyncpg takes each omitted argument from a PG* variable.
         return await asyncpg.connect(
             host=self.socket_dir,
             port=self.port,
-            user=self.login[0],
-            password=self.login[1],
+            user=user,
+            password=password,
             database=database,
             ssl=False,
             direct_tls=False,
@@ -287,18 +302,27 @@ class Instance:
             sync_directory(path)
 
     def _log_line(self, line: str) -> None:
-        pid, severity = match.groups() if (match := _LOG_LINE.match(line)) else (None, "")
-        if text := line.removeprefix(f"[{pid}] ").removeprefix("LOG: ").strip():
-            self._last_lines.append(text)
-            self.progress.observe_output(text)
-            self.fatal_line = find_fatal_error(line) or self.fatal_line
-            _log.log(_LOG_LEVELS.get(severity, logging.INFO), "%s", text, extra={"pid": int(pid)} if pid else None)
+        match = _LOG_LINE.match(line)
+        pid, severity = match.groups() if match else (None, "")
+        text = line.removeprefix(f"[{pid}] ").removeprefix("LOG: ").strip()
+        if not text:
+            return
+        self._last_lines.append(text)
+        self.progress.observe_output(text)
+        self.fatal_line = find_fatal_error(line) or self.fatal_line
+        level = _LOG_LEVELS.get(severity, logging.INFO)
+        _log.log(level, "%s", text, extra={"pid": int(pid)} if pid else None)
 
 
 def find_fatal_error(line: str) -> str:
     """Returns the fatal error after any `log_line_prefix`, or "". Text that another message quotes is ignored."""
-    found = None if line.startswith("\t") else _FIRST_SEVERITY.search(line)
-    return found[0].strip() if found and _FATAL_ERROR.match(found[0]) else ""
+    if line.startswith("\t"):  # The line continues a message.
+        return ""
+    match = _FIRST_SEVERITY.search(line)
+    if match is None:
+        return ""
+    message = match[0]
+    return message.strip() if _FATAL_ERROR.match(message) else ""
 
 
 def _quote_identifier(name: str) -> str:

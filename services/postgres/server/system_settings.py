@@ -20,14 +20,15 @@ cp global/pg_control "$0/global"; cp PG_VERSION "$@" "$0"
 _log = logging.getLogger(__name__)
 
 
-def _names(instance: Instance) -> list[str]:
+def _parameter_names(instance: Instance) -> list[str]:
     text = read_server_file(instance.node_dir / DATA / FILE, 1 << 16).decode(errors="replace")
     return re.findall(r"^([\w.]++) =", text, re.MULTILINE)
 
 
 async def reset_member_parameters(instance: Instance) -> None:
     """Undoes ALTER SYSTEM for MEMBER_PARAMETERS on the running server."""
-    for name in filter(re.compile(MEMBER_PARAMETERS).fullmatch, _names(instance)):
+    managed = [name for name in _parameter_names(instance) if re.fullmatch(MEMBER_PARAMETERS, name)]
+    for name in managed:
         async with instance.connect() as connection:
             await connection.execute(f"ALTER SYSTEM RESET {name}")
             await connection.execute("SELECT pg_reload_conf()")
@@ -44,12 +45,13 @@ async def start_with_fallback(
     try:
         await start(*command)
     except ServerError as error:
-        if not _names(instance):
+        if not _parameter_names(instance):
             raise
         if not await _reproduces_only_with_file(instance, [program, *options]):
             raise ServerError(f"{error}. The settings of ALTER SYSTEM are in {directory}/data/{FILE}") from error
         # The name is outside the data directory, whose files pg_rewind and a clone replace.
-        name = next(name for n in count(1) if not os.path.lexists(directory / (name := f"{FILE}.rejected.{n}")))
+        candidates = (f"{FILE}.rejected.{number}" for number in count(1))
+        name = next(candidate for candidate in candidates if not os.path.lexists(directory / candidate))
         await instance.run("mv", f"{instance.data}/{FILE}", f"{instance.home}/{name}")
         _log.error("moved the settings of ALTER SYSTEM to %s", directory / name, extra={"reason": str(error)})
         await start(*command)
@@ -63,10 +65,13 @@ async def _reproduces_only_with_file(instance: Instance, command: Sequence[str])
     """
     expected = instance.fatal_line
     stub = f"{instance.socket_dir}/stub"
-    recurs = []
-    for files in ((), (FILE,)):
+
+    async def recurs_with(*files: str) -> bool:
         with suppress(ServerError):
             await instance.run("sh", "-c", _CREATE_STUB, stub, instance.data, *files)
             await instance.run(*command, "-D", stub, "--listen_addresses=")
-        recurs.append(instance.fatal_line.replace(stub, instance.data) == expected)
-    return bool(expected) and recurs == [False, True]
+        return instance.fatal_line.replace(stub, instance.data) == expected
+
+    recurs_without_file = await recurs_with()
+    recurs_with_file = await recurs_with(FILE)
+    return bool(expected) and recurs_with_file and not recurs_without_file
