@@ -44,7 +44,7 @@ _SERVICES = WatchTopic(WatchTopicKind.SERVICES)
 _NODES = WatchTopic(WatchTopicKind.NODES)
 _CHECKS = WatchTopic(WatchTopicKind.CHECKS)
 _ALL = WatchTopic(WatchTopicKind.ALL)
-_NO_PLACES: Sequence[FoldedKey] = ()
+_NO_KEYS: Sequence[FoldedKey] = ()
 
 
 class MemoryCatalogue:
@@ -63,9 +63,9 @@ class MemoryCatalogue:
 
     def _clear(self) -> None:
         self._records: dict[Key, StoredRecord] = {}
-        self._of_service: dict[str, list[FoldedKey]] = {}
-        self._of_node: dict[str, list[FoldedKey]] = {}
-        self._checks_of: dict[FoldedKey, list[FoldedKey]] = {}
+        self._instances_by_service: dict[str, list[FoldedKey]] = {}
+        self._instances_by_node: dict[str, list[FoldedKey]] = {}
+        self._checks_by_owner: dict[FoldedKey, list[FoldedKey]] = {}
         """Checks by owner: `(node, instance id)`, or `(node, "")` for node-level checks."""
         self._names: dict[KeyKind, set[str]] = {KeyKind.NODE: set(), KeyKind.PROCESS: set()}
         self._counts = dict.fromkeys(KeyKind, 0)
@@ -90,9 +90,9 @@ class MemoryCatalogue:
         """
         self._clear()
         self.topics.clear_indexes()
-        for key, value, changed, lease in updates:
+        for key, value, modified_revision, lease in updates:
             if value is not None:
-                self._records[key] = StoredRecord(value, changed, lease)
+                self._records[key] = StoredRecord(value, modified_revision, lease)
         self._rebuild_indexes()
         self.is_ready = True
         self.record_kv_contact()
@@ -102,17 +102,17 @@ class MemoryCatalogue:
 
     def _rebuild_indexes(self) -> None:
         """Builds all indexes at once, which is much faster than `_apply_update` for each record."""
-        names = 0
-        checks = 0
-        nodes = 0
-        newest = 0
-        """The newest revisions of the topics SERVICES, CHECKS, NODES and ALL."""
+        # The newest revision of each topic.
+        services_revision = 0
+        checks_revision = 0
+        nodes_revision = 0
+        all_revision = 0
         by_service: dict[str, int] = {}
         by_node: dict[str, int] = {}
         at_node: dict[str, int] = {}
         """The newest revision of each node and its node-level checks, which also applies to its instances."""
         services: dict[FoldedKey, str] = {}
-        flips: dict[FoldedKey, int] = {}
+        check_revisions: dict[FoldedKey, int] = {}
         """The newest revision of the checks of each instance."""
         for key, (value, revision, _) in self._records.items():
             kind, name, id_ = key
@@ -121,46 +121,52 @@ class MemoryCatalogue:
                 self._names[kind].add(name)
             if kind is KeyKind.BEAT or kind is KeyKind.PROCESS:
                 continue
-            newest = max(newest, revision)
+            all_revision = max(all_revision, revision)
             if kind is KeyKind.WATERMARK:
                 self.topics.advance_watermark(revision)
                 continue
-            checks = max(checks, revision)
+            checks_revision = max(checks_revision, revision)
             if kind is KeyKind.SERVICE_TOMBSTONE:
-                names = max(names, revision)
+                services_revision = max(services_revision, revision)
                 by_service[name] = max(by_service.get(name, 0), revision)
                 continue
             by_node[name] = max(by_node.get(name, 0), revision)
             if kind is KeyKind.INSTANCE:
-                names = max(names, revision)
+                services_revision = max(services_revision, revision)
                 if isinstance(value, Instance):
-                    place = (name, id_)
+                    folded_key = (name, id_)
                     service = fold_case(value.service)
-                    services[place] = service
-                    self._of_service.setdefault(service, []).append(place)
-                    self._of_node.setdefault(name, []).append(place)
+                    services[folded_key] = service
+                    self._instances_by_service.setdefault(service, []).append(folded_key)
+                    self._instances_by_node.setdefault(name, []).append(folded_key)
                     by_service[service] = max(by_service.get(service, 0), revision)
             elif kind is KeyKind.CHECK:
                 if isinstance(value, CheckRecord):
                     owner = fold_case(value.definition.instance_id)
-                    self._checks_of.setdefault((name, owner), []).append((name, id_))
+                    self._checks_by_owner.setdefault((name, owner), []).append((name, id_))
                     if owner:
-                        flips[name, owner] = max(flips.get((name, owner), 0), revision)
+                        check_revisions[name, owner] = max(check_revisions.get((name, owner), 0), revision)
                     else:
-                        nodes = max(nodes, revision)
+                        nodes_revision = max(nodes_revision, revision)
                         at_node[name] = max(at_node.get(name, 0), revision)
             else:
-                nodes = max(nodes, revision)
+                nodes_revision = max(nodes_revision, revision)
                 if kind is KeyKind.NODE:
                     at_node[name] = max(at_node.get(name, 0), revision)
-        for index in (self._of_service, self._of_node, self._checks_of):
-            for places in index.values():
-                places.sort()
-        for place, service in services.items():
-            revision = max(flips.get(place, 0), at_node.get(place[0], 0))
+        for index in (self._instances_by_service, self._instances_by_node, self._checks_by_owner):
+            for folded_keys in index.values():
+                folded_keys.sort()
+        for folded_key, service in services.items():
+            node, _ = folded_key
+            revision = max(check_revisions.get(folded_key, 0), at_node.get(node, 0))
             if revision > by_service[service]:
                 by_service[service] = revision
-        for topic, revision in ((_ALL, newest), (_SERVICES, names), (_NODES, nodes), (_CHECKS, checks)):
+        for topic, revision in (
+            (_ALL, all_revision),
+            (_SERVICES, services_revision),
+            (_NODES, nodes_revision),
+            (_CHECKS, checks_revision),
+        ):
             self.topics.advance_index(topic, revision)
         for service, revision in by_service.items():
             self.topics.advance_index(WatchTopic(WatchTopicKind.SERVICE, service), revision)
@@ -199,6 +205,7 @@ class MemoryCatalogue:
             self._counts[key.kind] -= 1
         old = None if before is None or isinstance(before.value, UnreadableRecord) else before.value
         new = None if isinstance(value, UnreadableRecord) else value
+        is_added_or_removed = (old is None) != (new is None)
         kind = key.kind
         if kind in self._names:
             if value is None:
@@ -206,13 +213,13 @@ class MemoryCatalogue:
             else:
                 self._names[kind].add(key.name)
         if kind is KeyKind.BEAT:
-            if (old is None) != (new is None):
+            if is_added_or_removed:
                 changes.append(
                     CatalogueChange(CatalogueChangeKind.BEAT, key.name, key.id, self._service_of_check(key), revision)
                 )
             return
         if kind is KeyKind.PROCESS:
-            if (old is None) != (new is None):
+            if is_added_or_removed:
                 changes.append(CatalogueChange(CatalogueChangeKind.PROCESS, key.name, "", "", revision))
             return
         topics: list[WatchTopic] = [_ALL]
@@ -241,59 +248,61 @@ class MemoryCatalogue:
 
     def _apply_instance_update(
         self,
-        place: FoldedKey,
+        folded_key: FoldedKey,
         old: Instance | None,
         new: Instance | None,
         revision: int,
         topics: list[WatchTopic],
         changes: list[CatalogueChange],
     ) -> None:
+        node, _ = folded_key
         # Compare unfolded names: to clients, a change of letter case makes it a different instance.
-        was = None if old is None else (old.node, old.id, fold_case(old.service))
-        now = None if new is None else (new.node, new.id, fold_case(new.service))
-        if was is not None and was != now:
-            _remove_from_index(self._of_service, was[2], place)
-            self._invalidate_service(was[2])
-            topics.append(WatchTopic(WatchTopicKind.SERVICE, was[2]))
-            changes.append(CatalogueChange(CatalogueChangeKind.INSTANCE, *was, revision))
-        if now is not None:
-            if was != now:
-                insort(self._of_service.setdefault(now[2], []), place)
-            self._invalidate_service(now[2])
-            topics.append(WatchTopic(WatchTopicKind.SERVICE, now[2]))
-            changes.append(CatalogueChange(CatalogueChangeKind.INSTANCE, *now, revision))
-        if (old is None) != (new is None):
-            if new is None:
-                _remove_from_index(self._of_node, place[0], place)
-            else:
-                insort(self._of_node.setdefault(place[0], []), place)
-        self._endpoint_views.pop(place, None)
-        self._invalidate_node_view(place[0])
+        old_identity = None if old is None else (old.node, old.id, fold_case(old.service))
+        new_identity = None if new is None else (new.node, new.id, fold_case(new.service))
+        if old_identity is not None and old_identity != new_identity:
+            _, _, service = old_identity
+            _remove_from_index(self._instances_by_service, service, folded_key)
+            self._invalidate_service(service)
+            topics.append(WatchTopic(WatchTopicKind.SERVICE, service))
+            changes.append(CatalogueChange(CatalogueChangeKind.INSTANCE, *old_identity, revision))
+        if new_identity is not None:
+            _, _, service = new_identity
+            if old_identity != new_identity:
+                insort(self._instances_by_service.setdefault(service, []), folded_key)
+            self._invalidate_service(service)
+            topics.append(WatchTopic(WatchTopicKind.SERVICE, service))
+            changes.append(CatalogueChange(CatalogueChangeKind.INSTANCE, *new_identity, revision))
+        if old is not None and new is None:
+            _remove_from_index(self._instances_by_node, node, folded_key)
+        elif old is None and new is not None:
+            insort(self._instances_by_node.setdefault(node, []), folded_key)
+        self._endpoint_views.pop(folded_key, None)
+        self._invalidate_node_view(node)
         self._services_view = None
         self._checks_view = None
-        for check in self._checks_of.get(place, _NO_PLACES):
+        for check in self._checks_by_owner.get(folded_key, _NO_KEYS):
             self._check_views.pop(check, None)
-        topics += (_SERVICES, _CHECKS, WatchTopic(WatchTopicKind.NODE, place[0]))
+        topics += (_SERVICES, _CHECKS, WatchTopic(WatchTopicKind.NODE, node))
 
     def _apply_check_update(
         self,
-        place: FoldedKey,
+        folded_key: FoldedKey,
         old: CheckRecord | None,
         new: CheckRecord | None,
         revision: int,
         topics: list[WatchTopic],
         changes: list[CatalogueChange],
     ) -> None:
-        node = place[0]
+        node, _ = folded_key
         old_owner = fold_case(old.definition.instance_id) if old is not None else None
         new_owner = fold_case(new.definition.instance_id) if new is not None else None
         owners = dict.fromkeys(owner for owner in (old_owner, new_owner) if owner is not None)
         if old_owner != new_owner:
             if old_owner is not None:
-                _remove_from_index(self._checks_of, (node, old_owner), place)
+                _remove_from_index(self._checks_by_owner, (node, old_owner), folded_key)
             if new_owner is not None:
-                insort(self._checks_of.setdefault((node, new_owner), []), place)
-        self._check_views.pop(place, None)
+                insort(self._checks_by_owner.setdefault((node, new_owner), []), folded_key)
+        self._check_views.pop(folded_key, None)
         self._checks_view = None
         self._invalidate_node_view(node)
         topics += (_CHECKS, WatchTopic(WatchTopicKind.NODE, node))
@@ -309,7 +318,7 @@ class MemoryCatalogue:
             else:
                 self._invalidate_node(node, topics)
                 topics.append(_NODES)
-            changes.append(CatalogueChange(CatalogueChangeKind.CHECK, *place, service, revision))
+            changes.append(CatalogueChange(CatalogueChangeKind.CHECK, *folded_key, service, revision))
 
     def _invalidate_service(self, service: str) -> None:
         self._service_views.pop(service, None)
@@ -322,9 +331,9 @@ class MemoryCatalogue:
     def _invalidate_node(self, node: str, topics: list[WatchTopic]) -> None:
         self._invalidate_node_view(node)
         services: dict[str, None] = {}
-        for place in self._of_node.get(node, _NO_PLACES):
-            self._endpoint_views.pop(place, None)
-            instance = self._get_instance(place)
+        for folded_key in self._instances_by_node.get(node, _NO_KEYS):
+            self._endpoint_views.pop(folded_key, None)
+            instance = self._get_instance(folded_key)
             if instance is not None:
                 services[fold_case(instance.service)] = None
         for service in services:
@@ -364,8 +373,8 @@ class MemoryCatalogue:
         view = self._services_view
         if view is None:
             view = self._services_view = {}
-            for service in sorted(self._of_service):
-                first = self._get_instance(self._of_service[service][0])
+            for service in sorted(self._instances_by_service):
+                first = self._get_instance(self._instances_by_service[service][0])
                 view[first.service if first is not None else service] = self._service_tags(service)
         return view
 
@@ -374,17 +383,17 @@ class MemoryCatalogue:
         service = fold_case(service)
         view = self._service_views.get(service)
         if view is None:
-            places = self._of_service.get(service)
-            if places is None:
+            folded_keys = self._instances_by_service.get(service)
+            if folded_keys is None:
                 return ()
-            view = self._service_views[service] = tuple(map(self._get_endpoint, places))
+            view = self._service_views[service] = tuple(map(self._get_endpoint, folded_keys))
         return view
 
     def nodes(self) -> Sequence[NodeView]:
         view = self._nodes_view
         if view is None:
-            found = (self.node(name) for name in sorted(self._names[KeyKind.NODE]))
-            view = self._nodes_view = tuple(node for node in found if node is not None)
+            nodes = (self.node(name) for name in sorted(self._names[KeyKind.NODE]))
+            view = self._nodes_view = tuple(node for node in nodes if node is not None)
         return view
 
     def node(self, name: str) -> NodeView | None:
@@ -395,21 +404,23 @@ class MemoryCatalogue:
         view = self._node_views.get(name)
         if view is None:
             checks = self._checks_of_owner((name, ""))
-            instances = [self._get_endpoint(place).instance for place in self._of_node.get(name, _NO_PLACES)]
+            instances = [
+                self._get_endpoint(folded_key).instance for folded_key in self._instances_by_node.get(name, _NO_KEYS)
+            ]
             index = self.last_change_revision(WatchTopic(WatchTopicKind.NODE, name))
             view = self._node_views[name] = NodeView(node, checks, tuple(instances), index)
         return view
 
     def instance(self, node: str, instance_id: str) -> Endpoint | None:
-        place = (fold_case(node), fold_case(instance_id))
-        return self._get_endpoint(place) if self._get_instance(place) is not None else None
+        folded_key = (fold_case(node), fold_case(instance_id))
+        return self._get_endpoint(folded_key) if self._get_instance(folded_key) is not None else None
 
     def checks(self) -> Sequence[HealthCheck]:
         view = self._checks_view
         if view is None:
-            places = sorted(place for places in self._checks_of.values() for place in places)
-            found = (self._get_check(place) for place in places)
-            view = self._checks_view = tuple(check for check in found if check is not None)
+            folded_keys = sorted(key for owner_keys in self._checks_by_owner.values() for key in owner_keys)
+            checks = (self._get_check(folded_key) for folded_key in folded_keys)
+            view = self._checks_view = tuple(check for check in checks if check is not None)
         return view
 
     def check(self, node: str, check_id: str) -> HealthCheck | None:
@@ -428,9 +439,9 @@ class MemoryCatalogue:
 
         The listener is called on the event loop and must not block.
         """
-        mark = object()
-        self._listeners[mark] = listener
-        return lambda: self._listeners.pop(mark, None)
+        token = object()
+        self._listeners[token] = listener
+        return lambda: self._listeners.pop(token, None)
 
     # ---- for writers
 
@@ -450,21 +461,23 @@ class MemoryCatalogue:
         return [key for key in self._records if key.kind is kind]
 
     def instances_on(self, node: str) -> Sequence[Instance]:
-        found = (self._get_instance(place) for place in self._of_node.get(fold_case(node), _NO_PLACES))
-        return [instance for instance in found if instance is not None]
+        instances = (
+            self._get_instance(folded_key) for folded_key in self._instances_by_node.get(fold_case(node), _NO_KEYS)
+        )
+        return [instance for instance in instances if instance is not None]
 
     def get_health_check_keys(self, node: str, instance_id: str) -> Sequence[Key]:
         """Returns the keys of an instance's checks, or of the node-level checks if `instance_id` is empty."""
         owner = (fold_case(node), fold_case(instance_id))
-        return [_record_key(KeyKind.CHECK, place) for place in self._checks_of.get(owner, _NO_PLACES)]
+        return [_record_key(KeyKind.CHECK, folded_key) for folded_key in self._checks_by_owner.get(owner, _NO_KEYS)]
 
     def snapshot(self) -> Mapping[Key, StoredRecord]:
         return dict(self._records)
 
     # ---- internals
 
-    def _get_instance(self, place: FoldedKey) -> Instance | None:
-        return self.get_record(_record_key(KeyKind.INSTANCE, place), Instance)
+    def _get_instance(self, folded_key: FoldedKey) -> Instance | None:
+        return self.get_record(_record_key(KeyKind.INSTANCE, folded_key), Instance)
 
     def _service_of_check(self, key: Key) -> str:
         check = self._get_check((key.name, key.id))
@@ -473,68 +486,71 @@ class MemoryCatalogue:
     def _service_tags(self, service: str) -> frozenset[str]:
         tags = self._tag_views.get(service)
         if tags is None:
-            places = self._of_service[service]
-            found = (self._get_instance(place) for place in places)
+            folded_keys = self._instances_by_service[service]
+            instances = (self._get_instance(folded_key) for folded_key in folded_keys)
             tags = self._tag_views[service] = frozenset(
-                tag for instance in found if instance is not None for tag in instance.tags
+                tag for instance in instances if instance is not None for tag in instance.tags
             )
         return tags
 
-    def _get_check(self, place: FoldedKey) -> HealthCheck | None:
-        check = self._check_views.get(place)
+    def _get_check(self, folded_key: FoldedKey) -> HealthCheck | None:
+        check = self._check_views.get(folded_key)
         if check is not None:
             return check
-        stored = self._records.get(_record_key(KeyKind.CHECK, place))
+        stored = self._records.get(_record_key(KeyKind.CHECK, folded_key))
         if stored is None or not isinstance(stored.value, CheckRecord):
             return None
         record = stored.value
+        node_name, _ = folded_key
         service = ""
         if record.definition.instance_id:
-            instance = self._get_instance((place[0], fold_case(record.definition.instance_id)))
+            instance = self._get_instance((node_name, fold_case(record.definition.instance_id)))
             if instance is None:
                 return None
             service = instance.service
-        node = self.get_record(Key(KeyKind.NODE, place[0]), RegistryNode)
-        name = node.name if node is not None else place[0]
-        check = self._check_views[place] = HealthCheck(name, record.definition, record.state, service, stored.revision)
+        node = self.get_record(Key(KeyKind.NODE, node_name), RegistryNode)
+        registered_name = node.name if node is not None else node_name
+        check = HealthCheck(registered_name, record.definition, record.state, service, stored.revision)
+        self._check_views[folded_key] = check
         return check
 
     def _checks_of_owner(self, owner: FoldedKey) -> tuple[HealthCheck, ...]:
-        found = (self._get_check(place) for place in self._checks_of.get(owner, _NO_PLACES))
-        return tuple(check for check in found if check is not None)
+        checks = (self._get_check(folded_key) for folded_key in self._checks_by_owner.get(owner, _NO_KEYS))
+        return tuple(check for check in checks if check is not None)
 
-    def _get_endpoint(self, place: FoldedKey) -> Endpoint:
-        endpoint = self._endpoint_views.get(place)
+    def _get_endpoint(self, folded_key: FoldedKey) -> Endpoint:
+        endpoint = self._endpoint_views.get(folded_key)
         if endpoint is not None:
             return endpoint
-        stored = self._records[_record_key(KeyKind.INSTANCE, place)]
+        stored = self._records[_record_key(KeyKind.INSTANCE, folded_key)]
         assert isinstance(stored.value, Instance)
-        key = Key(KeyKind.NODE, place[0])
-        kept = self._records.get(key)
-        node = self.get_record(key, RegistryNode) or RegistryNode(stored.value.node, "")
-        checks = self._checks_of_owner(place) + self._checks_of_owner((place[0], ""))
+        node_name, _ = folded_key
+        node_key = Key(KeyKind.NODE, node_name)
+        stored_node = self._records.get(node_key)
+        node = self.get_record(node_key, RegistryNode) or RegistryNode(stored.value.node, "")
+        checks = self._checks_of_owner(folded_key) + self._checks_of_owner((node_name, ""))
         health = Health.PASSING
-        index = max(stored.revision, kept.revision if kept is not None else 0)
+        index = max(stored.revision, stored_node.revision if stored_node is not None else 0)
         for check in checks:
             index = max(index, check.index)
             if check.state.health.severity > health.severity:
                 health = check.state.health
-        endpoint = self._endpoint_views[place] = Endpoint(stored.value, node, checks, health, index)
+        endpoint = self._endpoint_views[folded_key] = Endpoint(stored.value, node, checks, health, index)
         return endpoint
 
 
-def _record_key(kind: KeyKind, place: FoldedKey) -> Key:
-    """Builds a catalogue record key from `place`, a tuple of names that are already case-folded."""
-    return Key._make((kind, *place))
+def _record_key(kind: KeyKind, folded_key: FoldedKey) -> Key:
+    """Builds a catalogue record key from names that are already case-folded."""
+    return Key._make((kind, *folded_key))
 
 
 def _case_fold_topic(topic: WatchTopic) -> WatchTopic:
     return WatchTopic(topic.kind, fold_case(topic.name)) if topic.name else topic
 
 
-def _remove_from_index(index: dict[OwnerT, list[FoldedKey]], owner: OwnerT, place: FoldedKey) -> None:
+def _remove_from_index(index: dict[OwnerT, list[FoldedKey]], owner: OwnerT, folded_key: FoldedKey) -> None:
     """Removes an entry from its owner's list, and deletes the list if it becomes empty."""
-    places = index[owner]
-    del places[bisect_left(places, place)]
-    if not places:
+    folded_keys = index[owner]
+    del folded_keys[bisect_left(folded_keys, folded_key)]
+    if not folded_keys:
         del index[owner]

@@ -72,27 +72,33 @@ class ResponseEncoder:
 
     def __init__(self) -> None:
         self._endpoints: dict[tuple[str, str], tuple[Endpoint, bytes]] = {}
+        """Each cached endpoint and its encoding, by node and instance ID."""
         self._endpoint_bytes = 0
         self.lists = LruCache[InstanceFilter, tuple[Sequence[Endpoint], bytes]](LISTS_BYTES_MAX)
+        """For each filter, the endpoints to which it was last applied and the encoding of the result."""
 
     def encode_endpoint(self, endpoint: Endpoint, *, caches: bool = True) -> bytes:
         """Returns an endpoint's length-prefixed protobuf encoding, without the field tag."""
-        place = (endpoint.instance.node, endpoint.instance.id)
-        kept = self._endpoints.get(place)
-        if kept is not None and kept[0] is endpoint:
-            return kept[1]
+        key = (endpoint.instance.node, endpoint.instance.id)
+        cached = self._endpoints.get(key)
+        if cached is not None:
+            cached_endpoint, encoded = cached
+            if cached_endpoint is endpoint:
+                return encoded
         body = endpoint_to_message(endpoint).SerializeToString()
         encoded = encode_varint(len(body)) + body
         if caches:
-            self.evict_endpoint(*place)
+            self.evict_endpoint(*key)
             if len(self._endpoints) < ENDPOINTS_MAX and self._endpoint_bytes + len(encoded) <= ENDPOINTS_BYTES_MAX:
-                self._endpoints[place] = (endpoint, encoded)
+                self._endpoints[key] = (endpoint, encoded)
                 self._endpoint_bytes += len(encoded)
         return encoded
 
     def evict_endpoint(self, node: str, instance_id: str) -> None:
-        if (kept := self._endpoints.pop((node, instance_id), None)) is not None:
-            self._endpoint_bytes -= len(kept[1])
+        cached = self._endpoints.pop((node, instance_id), None)
+        if cached is not None:
+            _, encoded = cached
+            self._endpoint_bytes -= len(encoded)
 
     def clear(self) -> None:
         self._endpoints.clear()
@@ -103,15 +109,16 @@ class ResponseEncoder:
         self, selection: InstanceFilter, endpoints: Sequence[Endpoint], index: int, staleness: CatalogueStaleness
     ) -> bytes:
         """Encodes a ListInstancesResponse. Raises ResponseTooLarge."""
-        kept = self.lists.get(selection)
-        if kept is None or kept[0] is not endpoints:
-            pieces = (_LISTED + self.encode_endpoint(one) for one in endpoints if selection.matches(one))
-            if (listed := collect_up_to(pieces, limits.RESPONSE_BYTES_MAX)) is None:
+        cached_endpoints, encoded = self.lists.get(selection) or (None, b"")
+        if cached_endpoints is not endpoints:
+            pieces = (_LISTED + self.encode_endpoint(endpoint) for endpoint in endpoints if selection.matches(endpoint))
+            listed = collect_up_to(pieces, limits.RESPONSE_BYTES_MAX)
+            if listed is None:
                 raise ResponseTooLarge(f"the response exceeds {limits.RESPONSE_BYTES_MAX} bytes; use Watch instead")
-            kept = (endpoints, b"".join(listed))
-            self.lists.put(selection, kept, LIST_BYTES_MIN + len(kept[1]))
+            encoded = b"".join(listed)
+            self.lists.put(selection, (endpoints, encoded), LIST_BYTES_MIN + len(encoded))
         freshness = freshness_message(index, staleness).SerializeToString()
-        return kept[1] + _LISTED_FRESHNESS + encode_varint(len(freshness)) + freshness
+        return encoded + _LISTED_FRESHNESS + encode_varint(len(freshness)) + freshness
 
     def encode_delta(
         self, changed: Iterable[Endpoint], removed: Iterable[tuple[str, str]], index: int, staleness: CatalogueStaleness
@@ -119,7 +126,7 @@ class ResponseEncoder:
         """Encodes changes lazily as one or more WatchResponses. Only the last one has the index."""
         keys = (pb.WatchResponse.Key(node=node, id=instance_id).SerializeToString() for node, instance_id in removed)
         pieces = chain(
-            (_CHANGED + self.encode_endpoint(one) for one in changed),
+            (_CHANGED + self.encode_endpoint(endpoint) for endpoint in changed),
             (_REMOVED + encode_varint(len(key)) + key for key in keys),
         )
         return _split_into_responses(pieces, b"", index, staleness)
@@ -128,19 +135,19 @@ class ResponseEncoder:
         self, endpoints: Iterable[Endpoint], index: int, staleness: CatalogueStaleness, *, caches: bool = True
     ) -> Iterator[bytes]:
         """Encodes all endpoints lazily as one or more WatchResponses."""
-        pieces = (_CHANGED + self.encode_endpoint(one, caches=caches) for one in endpoints)
+        pieces = (_CHANGED + self.encode_endpoint(endpoint, caches=caches) for endpoint in endpoints)
         return _split_into_responses(pieces, _IS_SNAPSHOT, index, staleness)
 
 
 def collect_up_to(parts: Iterable[bytes], bytes_max: int) -> list[bytes] | None:
     """Returns the parts as a list, or None as soon as they exceed `bytes_max`."""
-    found = []
+    collected = []
     for part in parts:
         bytes_max -= len(part)
         if bytes_max < 0:
             return None
-        found.append(part)
-    return found
+        collected.append(part)
+    return collected
 
 
 def _split_into_responses(

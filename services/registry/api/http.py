@@ -84,7 +84,9 @@ class _ConsulRequest(HttpRequest):
     def finish_with(self, response: Response) -> Response:
         status = response.status
         is_health = status in _HEALTH_STATUSES and self.operation.name.startswith("Agent.HealthService")
-        if status >= 400 and (self.message or self.denial or not is_health):
+        # Such a status is a failure only if the request has recorded an error or a denial.
+        is_health_report = is_health and not self.message and not self.denial
+        if status >= 400 and not is_health_report:
             return super().finish_with(response)
         self.finish(OK, status)
         return response
@@ -126,10 +128,14 @@ class ConsulApi(RestDispatcher):
             version=settings.version,
             service=settings.service,
         )
-        self._add_routes(AGENT_ROUTES, lambda each: AgentHandler(self._view(each), self._registrar_of(each), clock))
-        self._add_routes(CATALOG_ROUTES, lambda each: CatalogHandler(self._view(each), self._registrar_of(each), clock))
-        self._add_routes(HEALTH_ROUTES, lambda each: HealthHandler(self._view(each)))
-        self._add_routes(STATUS_ROUTES, lambda each: status(self._view(each)))
+        self._add_routes(
+            AGENT_ROUTES, lambda request: AgentHandler(self._view(request), self._registrar_of(request), clock)
+        )
+        self._add_routes(
+            CATALOG_ROUTES, lambda request: CatalogHandler(self._view(request), self._registrar_of(request), clock)
+        )
+        self._add_routes(HEALTH_ROUTES, lambda request: HealthHandler(self._view(request)))
+        self._add_routes(STATUS_ROUTES, lambda request: status(self._view(request)))
         self.add("GET /", "Index", _serve_index, PUBLIC)
         for route in f"GET {prometheus.PATH}", f"HEAD {prometheus.PATH}":
             self.add(route, "Prometheus.Targets", self._serve_targets, ANY_CLIENT, find_names=prometheus.find_services)
@@ -154,10 +160,12 @@ class ConsulApi(RestDispatcher):
     # ---- routes
 
     def _add_routes(self, routes: Sequence[ConsulRoute], new_handler: Callable[[HttpRequest], object]) -> None:
-        for each in routes:
-            route = each.route.replace(" ", " /v1/").replace("*", "{name...}")
-            permission = PUBLIC if route.partition(" ")[2] in PUBLIC_PATHS else ANY_CLIENT
-            self.add(route, each.name, self._route_handler(each, new_handler), permission, find_names=each.find_names)
+        for route in routes:
+            pattern = route.route.replace(" ", " /v1/").replace("*", "{name...}")
+            _, _, path = pattern.partition(" ")
+            permission = PUBLIC if path in PUBLIC_PATHS else ANY_CLIENT
+            handler = self._route_handler(route, new_handler)
+            self.add(pattern, route.name, handler, permission, find_names=route.find_names)
 
     def _route_handler(self, route: ConsulRoute, new_handler: Callable[[HttpRequest], object]) -> RouteHandler:
         may_block = route.route.startswith(("GET health/", "GET catalog/")) and route.name != "Catalog.Datacenters"
@@ -169,7 +177,7 @@ class ConsulApi(RestDispatcher):
                 is_text = has_text_format and http.headers.get("accept", "").startswith("text/plain")
                 query = ConsulQuery(f"format=text&{http.query}" if is_text else http.query)
                 if may_block and "index" in query:
-                    request.is_long_poll = bool(query.get("index").strip("0"))
+                    request.is_long_poll = bool(query.get("index").strip("0"))  # Index 0 does not block.
                 if route.required_name and not name:
                     raise HttpError(400, f"Missing {route.required_name}")
                 if route.has_body:
@@ -210,7 +218,8 @@ class ConsulApi(RestDispatcher):
         if not path.startswith("/v1/"):
             message = "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with '/v1/'\n"
             return _with_headers(_error_response(request, HttpError(404, message)), _NO_SNIFF)
-        headers = _DENY if _is_restricted(request) else _ALLOW, _NO_SNIFF
+        policy = _DENY if _is_restricted(request) else _ALLOW
+        headers = (policy, _NO_SNIFF)
         if not routes:
             return _with_headers(_error_response(request, unsupported_path_error(path)), *headers)
         error = HttpError(405, f"method {method} not allowed")
@@ -229,7 +238,8 @@ class ConsulApi(RestDispatcher):
         authorization = f"Bearer {token}" if token else http.headers.get("authorization", "")
         await self._authenticator.identify(request, authorization, http.client_name)
         assert request.principal is not None
-        if (policy := request.principal.policy) is None or not policy.granted_actions:
+        policy = request.principal.policy
+        if policy is None or not policy.granted_actions:
             raise request.deny(f"{request.operation.span_name} needs a grant")
 
     def _check_again(self, request: HttpRequest) -> None:

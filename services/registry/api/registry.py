@@ -140,8 +140,9 @@ class RegistryServicer:
                 beats.append(messages.heartbeat_from_message(message))
             except interface.InvalidRequest as error:
                 errors[number] = error
-        answers = iter(await self.registrar.handle_heartbeats(beats))
-        results = (errors[number] if number in errors else next(answers) for number in range(len(request.beats)))
+        # Each invalid beat has its own error, and the valid ones take the registrar's results in order.
+        valid_results = iter(await self.registrar.handle_heartbeats(beats))
+        results = [errors[number] if number in errors else next(valid_results) for number in range(len(request.beats))]
         return pb.HeartbeatResponse(results=map(_heartbeat_result, results))
 
     async def set_maintenance(self, request: pb.SetMaintenanceRequest) -> pb.SetMaintenanceResponse:
@@ -183,7 +184,8 @@ class RegistryServicer:
         topic = interface.WatchTopic(interface.WatchTopicKind.SERVICE, request.service)
         await self._wait_for_index(topic, request.block)
         body = self._encode_instances(request, topic)
-        if (size := len(body)) <= limits.LARGE_RESPONSE_BYTES or self.budget.has_capacity(size):
+        size = len(body)
+        if size <= limits.LARGE_RESPONSE_BYTES or self.budget.has_capacity(size):
             return body
         del body  # A queued request holds no memory.
         async with self.budget.reserve(size):

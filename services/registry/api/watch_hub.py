@@ -108,12 +108,15 @@ class WatchGroup:
         """The endpoints as the watchers see them after draining their queues."""
         self._watchers: dict[CatalogueWatcher, None] = {}
         self._dirty: dict[InstanceKey, None] = {}
+        """The instances that may have changed since the last flush, as an ordered set."""
         self._all_dirty = False
         self._index = copy.last_change_revision(self._topic)
         """The catalogue index up to which all changes have been sent to the watchers."""
         self._snapshot: Sequence[bytes] | None = None
+        """The cached initial responses, or None if they must be encoded again."""
         self._flushed_s = 0.0
         self._timer: asyncio.Handle | None = None
+        """The scheduled flush, if any."""
         for endpoint in self._matching_endpoints():
             self._sent_endpoints[_instance_key(endpoint)] = endpoint
 
@@ -133,12 +136,12 @@ class WatchGroup:
     def watchers(self) -> Sequence[CatalogueWatcher]:
         return tuple(self._watchers)
 
-    def mark_dirty(self, place: InstanceKey | None) -> None:
+    def mark_dirty(self, key: InstanceKey | None) -> None:
         """Marks an instance as possibly changed, or all instances if `key` is None."""
-        if place is None:
+        if key is None:
             self._all_dirty = True
         else:
-            self._dirty[place] = None
+            self._dirty[key] = None
         if self._timer is not None:
             return
         loop = asyncio.get_running_loop()
@@ -166,7 +169,10 @@ class WatchGroup:
 
     def _matching_endpoints(self) -> list[Endpoint]:
         services = (self.asked.service,) if self.asked.service else self._catalogue.services()
-        return [one for service in services for one in self._catalogue.endpoints(service) if self.asked.matches(one)]
+        endpoints: list[Endpoint] = []
+        for service in services:
+            endpoints += filter(self.asked.matches, self._catalogue.endpoints(service))
+        return endpoints
 
     def _flush(self) -> None:
         self._timer = None
@@ -192,10 +198,10 @@ class WatchGroup:
             if not watcher.enqueue(parts):
                 self._counters.overflows += 1
 
-    def _diff_changed_instances(self, places: dict[InstanceKey, None]) -> tuple[list[Endpoint], list[InstanceKey]]:
+    def _diff_changed_instances(self, keys: dict[InstanceKey, None]) -> tuple[list[Endpoint], list[InstanceKey]]:
         changed: list[Endpoint] = []
         removed: list[InstanceKey] = []
-        for key in places:
+        for key in keys:
             endpoint = self._catalogue.instance(*key)
             if endpoint is not None and _instance_key(endpoint) == key and self.asked.matches(endpoint):
                 if self._sent_endpoints.get(key) is not endpoint:
@@ -205,9 +211,10 @@ class WatchGroup:
         return changed, removed
 
     def _diff_all_endpoints(self) -> tuple[list[Endpoint], list[InstanceKey]]:
-        now = {_instance_key(endpoint): endpoint for endpoint in self._matching_endpoints()}
-        changed = [endpoint for key, endpoint in now.items() if self._sent_endpoints.get(key) is not endpoint]
-        return changed, [key for key in self._sent_endpoints if key not in now]
+        current = {_instance_key(endpoint): endpoint for endpoint in self._matching_endpoints()}
+        changed = [endpoint for key, endpoint in current.items() if self._sent_endpoints.get(key) is not endpoint]
+        removed = [key for key in self._sent_endpoints if key not in current]
+        return changed, removed
 
 
 class WatchHub:
@@ -219,13 +226,15 @@ class WatchHub:
         self._counters = counters
         self.groups: dict[InstanceFilter, WatchGroup] = {}
         self.by_service: dict[str, dict[WatchGroup, None]] = {}
-        self._end_listening = copy.subscribe(self._on_changes)
+        """The groups by their filter's service. The empty name has those that watch all services."""
+        self._unsubscribe = copy.subscribe(self._on_changes)
 
     def watch(self, asked: InstanceFilter) -> CatalogueWatcher:
         """Creates a catalogue watcher, which the caller must close."""
         group = self.groups.get(asked)
         if group is None:
-            group = self.groups[asked] = WatchGroup(self, asked, self._catalogue, self._encoder, self._counters)
+            group = WatchGroup(self, asked, self._catalogue, self._encoder, self._counters)
+            self.groups[asked] = group
             self.by_service.setdefault(asked.service, {})[group] = None
         return group.add_watcher()
 
@@ -250,7 +259,7 @@ class WatchHub:
                     group.broadcast_staleness()
 
     def stop(self) -> None:
-        self._end_listening()
+        self._unsubscribe()
         for group in tuple(self.groups.values()):
             for watcher in group.watchers:
                 watcher.end()
@@ -269,20 +278,19 @@ class WatchHub:
                 self._mark_dirty(change.service, key)
             elif change.kind is CatalogueChangeKind.CHECK and change.service:
                 check = self._catalogue.check(change.node, change.id)
-                # Removing a check also rewrites its instance, which produces a change of its own.
-                endpoint = (
-                    self._catalogue.instance(change.node, check.definition.instance_id) if check is not None else None
-                )
+                if check is None:
+                    continue  # Removing a check also rewrites its instance, which produces a change of its own.
+                endpoint = self._catalogue.instance(change.node, check.definition.instance_id)
                 if endpoint is not None:
                     self._mark_dirty(change.service, _instance_key(endpoint))
             elif change.kind in (CatalogueChangeKind.NODE, CatalogueChangeKind.CHECK):
                 for instance in self._catalogue.instances_on(change.node):
                     self._mark_dirty(fold_case(instance.service), (instance.node, instance.id))
 
-    def _mark_dirty(self, service: str, place: InstanceKey) -> None:
+    def _mark_dirty(self, service: str, key: InstanceKey) -> None:
         for name in (service, ""):
             for group in self.by_service.get(name, ()):
-                group.mark_dirty(place)
+                group.mark_dirty(key)
 
 
 def _instance_key(endpoint: Endpoint) -> InstanceKey:

@@ -85,7 +85,8 @@ class CheckRunner:
         self._members = members
         self._clock = clock
         self._random = random
-        self._options = options = options or CheckOptions()
+        options = options or CheckOptions()
+        self._options = options
         self.counters = CheckCounters()
         self._probes = None
         if ask is None:
@@ -108,6 +109,7 @@ class CheckRunner:
         self._ownership = CheckOwnership(name)
         self._owned_checks: dict[str, _OwnedCheck] = {}
         self._changed: dict[str, None] = {}
+        """The keys of the checks that must be reconciled, as an ordered set."""
         self._all_changed = True
         self._wake = asyncio.Event()
         self._reconcile_deadlines: DeadlineHeap[str] = DeadlineHeap()
@@ -116,8 +118,9 @@ class CheckRunner:
         """
         self._serving_since_s = math.inf
         """The time at which this process loaded all checks and began to accept heartbeats."""
-        self._reaps: DeadlineHeap[str] = DeadlineHeap()
+        self._deregistration_deadlines: DeadlineHeap[str] = DeadlineHeap()
         self._joined_at_s: float | None = None
+        """The time at which this process was first seen to have joined the membership, or None until then."""
 
     # ---- status
 
@@ -211,7 +214,7 @@ class CheckRunner:
             self._stop_check(key)
         self._changed.update(dict.fromkeys(moves.gained))
         self._changed.update(dict.fromkeys(self._reconcile_deadlines.pop_due(now_s, DUE_PER_TICK)))
-        for key in self._reaps.pop_due(now_s, DUE_PER_TICK):
+        for key in self._deregistration_deadlines.pop_due(now_s, DUE_PER_TICK):
             if (owned := self._owned_checks.get(key)) is not None:
                 owned.reap = True
                 self._outbox.enqueue(key)
@@ -226,33 +229,36 @@ class CheckRunner:
         """Reconciles a check with the catalogue, and queues a write of its state if one may be needed."""
         node, check_id = split_check_key(key)
         check = self._catalogue.check(node, check_id)
-        adoptable = check_id == _NODE_CHECK and self._needs_member_check(node, check)
-        if check is None and not adoptable:
+        needs_member_check = check_id == _NODE_CHECK and self._needs_member_check(node, check)
+        if check is None and not needs_member_check:
             self._ownership.discard(key)
             self._preservation.remove_node(key)
             self._stop_check(key)
             return
-        own = self._ownership.add(key)
+        is_owner = self._ownership.add(key)
         if check_id == _NODE_CHECK:
-            self._track_node_failure(key, node, check, own=own)
-        if not own or check is None or not _is_evaluated_by_registry(check.definition):
+            self._track_node_failure(key, node, check, is_owner=is_owner)
+        if not is_owner or check is None or not _is_evaluated_by_registry(check.definition):
             self._stop_check(key)
-            if own and adoptable:
+            if is_owner and needs_member_check:
                 self._outbox.enqueue(key)
             return
         self._reconcile_owned_check(key, check)
 
-    def _track_node_failure(self, key: str, node: str, check: interface.HealthCheck | None, *, own: bool) -> None:
-        """Reports a node check's state to self-preservation. `own` is whether this process owns the check."""
+    def _track_node_failure(self, key: str, node: str, check: interface.HealthCheck | None, *, is_owner: bool) -> None:
+        """Reports a node check's state to self-preservation. `is_owner` is whether this process owns the check."""
         if check is None or not is_member_check(check.definition):
             self._preservation.remove_node(key)
             return
         critical = check.state.health is domain.Health.CRITICAL
-        self._preservation.record_node_state(key, critical=critical, own=own)
+        self._preservation.record_node_state(key, critical=critical, own=is_owner)
         latest = self._node_check_result(node)
-        if latest is not None and latest.health is not domain.Health.CRITICAL:
+        if latest is None:
+            return
+        if latest.health is not domain.Health.CRITICAL:
             self._preservation.record_recovery(key)
-        elif latest is not None and not latest.by_itself and not critical and not own:
+        elif not latest.by_itself and not critical and not is_owner:
+            # The call records the failure. Its result matters only to the owner, which writes the state.
             self._preservation.may_become_critical(key, self._now_s())
 
     def _reconcile_owned_check(self, key: str, check: interface.HealthCheck) -> None:
@@ -266,29 +272,33 @@ class CheckRunner:
             self._preservation.record_check_state(key, critical=critical)
         now_s = self._now_s()
         now_ms = self._now_ms()
+        earliest_expiry_s = self._earliest_expiry_s(definition)
         if state.held:
             wait_ms = max(0, self._options.damping.held_until_ms(state) - now_ms)
             # Cap the hold, in case the wall clock was set back.
-            self._reconcile_deadlines.set(key, now_s + min(wait_ms, self._options.damping.hold_ms_max) / 1000)
-        elif definition.kind is domain.CheckKind.TTL and (expires_s := self._earliest_expiry_s(definition)) > now_s:
-            self._reconcile_deadlines.set(key, expires_s)
+            wait_ms = min(wait_ms, self._options.damping.hold_ms_max)
+            self._reconcile_deadlines.set(key, now_s + wait_ms / 1000)
+        elif definition.kind is domain.CheckKind.TTL and earliest_expiry_s > now_s:
+            self._reconcile_deadlines.set(key, earliest_expiry_s)
         else:
             self._reconcile_deadlines.remove(key)
-        since_ms = 0 if state.held or not critical else state.critical_since_ms or 1
+        since_ms = 0
+        if critical and not state.held:
+            since_ms = state.critical_since_ms or 1  # 0 would mean that the check is not critical.
         if since_ms != owned.critical_since_ms:
             owned.critical_since_ms = since_ms
             owned.reap = False
             within_s = deregister_delay_s(definition, state)
             if within_s is None:
-                self._reaps.remove(key)
+                self._deregistration_deadlines.remove(key)
             else:
-                self._reaps.set(key, now_s + within_s)
+                self._deregistration_deadlines.set(key, now_s + within_s)
         self._enqueue_write_if_changed(key, owned, check)
 
     def _start_check(self, key: str, check: interface.HealthCheck) -> _OwnedCheck:
         definition = check.definition
         owned = self._owned_checks[key] = _OwnedCheck(definition)
-        self._reaps.remove(key)
+        self._deregistration_deadlines.remove(key)
         self._prober.remove(key)
         if definition.kind in domain.PROBED_KINDS:
             interval_s = definition.interval_ms / 1000
@@ -303,7 +313,7 @@ class CheckRunner:
         if self._owned_checks.pop(key, None) is not None:
             self._prober.remove(key)
             self._reconcile_deadlines.remove(key)
-            self._reaps.remove(key)
+            self._deregistration_deadlines.remove(key)
             self._preservation.remove_check(key)
 
     def _enqueue_write_if_changed(self, key: str, owned: _OwnedCheck, check: interface.HealthCheck) -> None:
@@ -362,16 +372,20 @@ class CheckRunner:
 
     def _needs_member_check(self, node: str, check: interface.HealthCheck | None) -> bool:
         """Returns whether a node is a cluster member but has no membership check yet."""
-        if check is not None and (
-            check.definition.kind is not domain.CheckKind.NODE or is_member_check(check.definition)
-        ):
-            return False
+        if check is not None:
+            definition = check.definition
+            is_replaceable = definition.kind is domain.CheckKind.NODE and not is_member_check(definition)
+            if not is_replaceable:
+                return False
         return self._find_member(node) is not None and self._catalogue.node(node) is not None
 
     def _find_member(self, node: str) -> MemberView | None:
         """Looks up a member by the node's registered name, because membership is case-sensitive."""
         view = self._catalogue.node(node)
-        return None if self._members is None else self._members.member(node if view is None else view.node.name)
+        if self._members is None:
+            return None
+        registered_name = node if view is None else view.node.name
+        return self._members.member(registered_name)
 
     # ---- writing
 
@@ -409,28 +423,30 @@ class CheckRunner:
         state = next_check_state(check.definition, before, latest.health, latest.output, now_ms, self._options.damping)
         if state is before:
             return WriteOutcome.DONE
-        turns = state.health is domain.Health.CRITICAL and before.health is not domain.Health.CRITICAL
-        if turns and not self._may_mark_critical(key, check, latest):
+        becomes_critical = state.health is domain.Health.CRITICAL and before.health is not domain.Health.CRITICAL
+        if becomes_critical and not self._may_mark_critical(key, check, latest):
             return WriteOutcome.DONE
         # A heartbeat at another process may have renewed only the lease; test_checks.py covers that race.
-        expires = turns and check.definition.kind is domain.CheckKind.TTL
-        if not await self._registrar.set_check_state(check, state, unless_beating=expires):
+        expires = becomes_critical and check.definition.kind is domain.CheckKind.TTL
+        is_written = await self._registrar.set_check_state(check, state, unless_beating=expires)
+        if not is_written:
             self.counters.writes_lost += 1
             return WriteOutcome.AGAIN
         if state.health is not before.health:
             self.counters.flips[check.definition.kind, state.health] += 1
-        self.counters.holds += state.held
+        if state.held:
+            self.counters.holds += 1
         return WriteOutcome.DONE
 
     def _may_mark_critical(self, key: str, check: interface.HealthCheck, verdict: CheckResult) -> bool:
         if verdict.by_itself:
             return True
         if check.definition.instance_id:
-            of_node = self._catalogue.check(check.node, domain.NODE_CHECK_ID)
+            node_check = self._catalogue.check(check.node, domain.NODE_CHECK_ID)
             if (
-                of_node is not None
-                and of_node.state.health is domain.Health.CRITICAL
-                and is_member_check(of_node.definition)
+                node_check is not None
+                and node_check.state.health is domain.Health.CRITICAL
+                and is_member_check(node_check.definition)
             ):
                 return True  # The node's failure has already been counted.
         return self._preservation.may_become_critical(key, self._now_s())
@@ -450,28 +466,29 @@ class CheckRunner:
 
     async def _deregister_critical(self, key: str, owned: _OwnedCheck, check: interface.HealthCheck) -> WriteOutcome:
         """Deregisters an instance or node that has been critical for too long, unless self-preservation is active."""
-        again_s = self._now_s() + DEREGISTER_RETRY_S
+        retry_at_s = self._now_s() + DEREGISTER_RETRY_S
         owned.reap = False
         if check.state.health is not domain.Health.CRITICAL or check.state.held:
             return WriteOutcome.DONE
         if self.is_suppressing_failures:
-            self._reaps.set(key, again_s)
+            self._deregistration_deadlines.set(key, retry_at_s)
             return WriteOutcome.DONE
         definition = check.definition
         if (check.state.critical_since_ms or 1) != owned.critical_since_ms:
             return WriteOutcome.DONE  # It has registered again; its new deadline is about to be set.
         # Schedule the retry first, so that a lost response from kv does not lose the deadline.
-        self._reaps.set(key, again_s)
+        self._deregistration_deadlines.set(key, retry_at_s)
         if definition.instance_id:
-            if not await self._registrar.deregister_if_unchanged(check):
-                return WriteOutcome.DONE
+            is_deregistered = await self._registrar.deregister_if_unchanged(check)
+        elif any(map(_is_orrery_replica, self._catalogue.instances_on(check.node))):
+            is_deregistered = False
         else:
-            has_replica = any(map(_is_orrery_replica, self._catalogue.instances_on(check.node)))
-            if has_replica or not await self._registrar.deregister_node_if_unchanged(check):
-                return WriteOutcome.DONE
+            is_deregistered = await self._registrar.deregister_node_if_unchanged(check)
+        if not is_deregistered:
+            return WriteOutcome.DONE
         self.counters.reaped += 1
-        what = definition.instance_id or "the node itself"
-        _log.info("%s on %s was critical for too long, and is deregistered", what, check.node)
+        subject = definition.instance_id or "the node itself"
+        _log.info("%s on %s was critical for too long, and is deregistered", subject, check.node)
         return WriteOutcome.DONE
 
     def _now_s(self) -> float:

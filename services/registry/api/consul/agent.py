@@ -79,25 +79,26 @@ class AgentHandler:
         self._validate_read(query)
         node = domain.fold_case(self._shared_node)
 
-        def find() -> list[Endpoint]:
-            return [each for each in self._catalogue.endpoints(name) if domain.fold_case(each.instance.node) == node]
+        def find_endpoints() -> list[Endpoint]:
+            service_endpoints = self._catalogue.endpoints(name)
+            return [endpoint for endpoint in service_endpoints if domain.fold_case(endpoint.instance.node) == node]
 
-        found = find()
+        endpoints = find_endpoints()
         body = b""
 
         def build_items() -> LazyItems:
-            nonlocal found
-            found = find()
-            return LazyItems(map(self._health_json, found))
+            nonlocal endpoints
+            endpoints = find_endpoints()
+            return LazyItems(map(self._health_json, endpoints))
 
-        if found and query.get("format") != "text":
+        if endpoints and query.get("format") != "text":
             topic = WatchTopic(WatchTopicKind.SERVICE, name)
             index, body = await self._reading.cached_body(topic, "agent health", build_items, pretty="pretty" in query)
             if index == self._catalogue.last_change_revision(topic):
-                found = find()  # The request may have waited, and then taken a newer body from the cache.
-        if not found:
+                endpoints = find_endpoints()  # The request may have waited, and then taken a newer body from the cache.
+        if not endpoints:
             return self._health_response(404, f"ServiceName {name} Not Found", [], query)
-        statuses = [aggregated_status(endpoint.checks) for endpoint in found]
+        statuses = [aggregated_status(endpoint.checks) for endpoint in endpoints]
         worst = max(statuses, key=lambda status: _STATUS_CODES.get(status, 503))
         response = self._health_response(_STATUS_CODES.get(worst, 503), worst, [], query)
         return Response(response.status, body, JSON, response.headers) if body else response
@@ -105,11 +106,11 @@ class AgentHandler:
     def _agent_endpoints(self) -> Iterator[Endpoint]:
         view = self._catalogue.node(self._shared_node)
         instances = view.instances if view is not None else ()
-        found = (self._catalogue.instance(self._shared_node, instance.id) for instance in instances)
-        return (endpoint for endpoint in found if endpoint is not None)
+        endpoints = (self._catalogue.instance(self._shared_node, instance.id) for instance in instances)
+        return (endpoint for endpoint in endpoints if endpoint is not None)
 
     async def _respond_keyed_by_id(
-        self, query: ConsulQuery, shape: FilterableItemType, key_field: str, make: Callable[[], JsonItems]
+        self, query: ConsulQuery, shape: FilterableItemType, key_field: str, build_items: Callable[[], JsonItems]
     ) -> Response:
         """Responds with a JSON object of the agent's services or checks, keyed by their field `key_field`."""
         self._validate_read(query)
@@ -118,7 +119,10 @@ class AgentHandler:
         topic = WatchTopic(WatchTopicKind.NODE, self._shared_node)
         key = ("agent", key_field, text)
         _, body = await self._reading.cached_body(
-            topic, key, lambda: LazyItems.filtered(make(), predicate, named_by=key_field), pretty="pretty" in query
+            topic,
+            key,
+            lambda: LazyItems.filtered(build_items(), predicate, named_by=key_field),
+            pretty="pretty" in query,
         )
         return Response(200, body, JSON)
 
@@ -152,12 +156,12 @@ class AgentHandler:
     async def register(self, request: Request, rest: str, query: ConsulQuery) -> Response:
         reject_namespace_and_partition(query)
         fields = decode_body(request.body, "ServiceDefinition")
-        found = parse_registration(fields, self._shared_node, _peer_host(request))
-        replace = query.get("replace-existing-checks")
+        registration = parse_registration(fields, self._shared_node, _peer_host(request))
+        replaces_checks = "replace-existing-checks" in query and query.get("replace-existing-checks") in ("", "true")
         await self._registrar.register(
-            found.instance,
-            found.checks,
-            keep_other_checks=not ("replace-existing-checks" in query and replace in ("", "true")),
+            registration.instance,
+            registration.checks,
+            keep_other_checks=not replaces_checks,
             take_over=True,
         )
         return _DONE

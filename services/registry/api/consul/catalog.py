@@ -110,8 +110,8 @@ class CatalogHandler:
             view = self._catalogue.node(name)
             if view is None:
                 return None if by_id else {"Node": None, "Services": []}
-            shapes = (service_json(instance, view.index) for instance in view.instances)
-            services = LazyItems.filtered(shapes, predicate, named_by="ID" if by_id else "")
+            items = (service_json(instance, view.index) for instance in view.instances)
+            services = LazyItems.filtered(items, predicate, named_by="ID" if by_id else "")
             node = encode_json(node_json(view.node, view.index, self._reading.datacenter), pretty=False)
             services.enclosure = b'{"Node":%b,"Services":' % node, b"}"
             return services
@@ -135,11 +135,12 @@ class CatalogHandler:
         # Parse everything before writing anything, so that an invalid check leaves no partial registration.
         service = fields.get_object("Service")
         instance = parse_catalogue_service(service, name) if service is not None else None
-        single = fields.get_object("Check")
-        nested = ([single] if single is not None else []) + fields.get_objects("Checks")
+        single_check = fields.get_object("Check")
+        check_fields = [] if single_check is None else [single_check]
+        check_fields += fields.get_objects("Checks")
         now_ms = int(self._clock.wall_s() * 1000)
-        checks = [parse_catalogue_check(check, now_ms) for check in nested]
-        for check in nested:
+        checks = [parse_catalogue_check(check, now_ms) for check in check_fields]
+        for check in check_fields:
             if fold_case(check.get_string("Node")) not in ("", fold_case(name)):
                 raise HttpError(400, f'check node "{check.get_string("Node")}" does not match node "{name}"')
         await self._write_node(
@@ -157,11 +158,11 @@ class CatalogHandler:
     async def _write_node(self, node: RegistryNode, instance: Instance | None, *, keeps_node: bool) -> None:
         # SkipNodeUpdate creates a missing node but never updates one. Clients cannot update the shared node.
         keeps_node = keeps_node or fold_case(node.name) == fold_case(self._registrar.shared_node)
-        written = None if keeps_node and self._registrar.copy.node(node.name) is not None else node
+        node_update = None if keeps_node and self._registrar.copy.node(node.name) is not None else node
         if instance is not None:
-            await self._registrar.register(instance, (), node=written, keep_other_checks=True, take_over=True)
-        elif written is not None:
-            await self._registrar.register_node(written)
+            await self._registrar.register(instance, (), node=node_update, keep_other_checks=True, take_over=True)
+        elif node_update is not None:
+            await self._registrar.register_node(node_update)
 
     async def deregister(self, request: Request, rest: str, query: ConsulQuery) -> Response:
         """`/v1/catalog/deregister`: removes a check, an instance, or a node with its instances and checks.

@@ -30,9 +30,9 @@ DEREGISTER_AFTER_MS_MIN = 60_000
 """The minimum milliseconds that a check stays critical before deregistration, as in Consul."""
 
 _PROBES: Mapping[str, CheckKind] = {"HTTP": CheckKind.HTTP, "TCP": CheckKind.TCP, "GRPC": CheckKind.GRPC}
-_UNSERVED = ("ScriptArgs", "args", "script_args", "Script", "DockerContainerID", "docker_container_id", "AliasNode",
-             "AliasService", "UDP", "H2PING", "OSService", "TCPUseTLS", "tcp_use_tls", "TLSServerName",
-             "tls_server_name")  # fmt: skip
+_UNSUPPORTED_FIELDS = ("ScriptArgs", "args", "script_args", "Script", "DockerContainerID", "docker_container_id",
+                       "AliasNode", "AliasService", "UDP", "H2PING", "OSService", "TCPUseTLS", "tcp_use_tls",
+                       "TLSServerName", "tls_server_name")  # fmt: skip
 _STATUSES = frozenset(health.value for health in Health)
 
 
@@ -53,10 +53,10 @@ def parse_registration(fields: JsonFields, node: str, peer_host: str) -> Registr
     name = fields.get_string("Name")
     if not name:
         raise HttpError(400, "Missing service name")
-    child = fields.get_object("Weights")
-    weights = _parse_weights(child) if child is not None else Weights()
-    if fault := _weights_error(weights):
-        raise HttpError(400, f"Invalid Weights: {fault}")
+    weight_fields = fields.get_object("Weights")
+    weights = _parse_weights(weight_fields) if weight_fields is not None else Weights()
+    if problem := _weights_error(weights):
+        raise HttpError(400, f"Invalid Weights: {problem}")
     instance = _parse_instance(fields, node, name, fields.get_string("Address") or peer_host, weights)
     checks = [_parse_agent_check(check, "CheckID") for check in _check_fields(fields)]
     checks_by_id = {}
@@ -73,8 +73,8 @@ def parse_catalogue_service(fields: JsonFields, node: str) -> Instance:
         message = "Must provide service name (Service.Service) when service ID is provided"
         raise HttpError(400, message if fields.get_string("ID") else "Must provide service name")
     # As in Consul, invalid weights mean the defaults: the Go client sends zeros for unset weights.
-    child = fields.get_object("Weights")
-    weights = _parse_weights(child) if child is not None else Weights()
+    weight_fields = fields.get_object("Weights")
+    weights = _parse_weights(weight_fields) if weight_fields is not None else Weights()
     if _weights_error(weights):
         weights = Weights()
     return _parse_instance(fields, node, name, fields.get_string("Address"), weights)
@@ -158,7 +158,7 @@ def _parse_agent_check(fields: JsonFields, id_field: str) -> CheckDefinition:
     check.
     """
     initial = _parse_health(fields)
-    for name in _UNSERVED:
+    for name in _UNSUPPORTED_FIELDS:
         if fields.has(name):
             raise HttpError(400, f"Invalid check: {name} is not supported; use TTL, HTTP, TCP and GRPC")
     ttl_ns = fields.get_duration_ns("TTL")
@@ -174,13 +174,13 @@ def _parse_agent_check(fields: JsonFields, id_field: str) -> CheckDefinition:
         )
     if not probes and ttl_ns <= 0:
         raise HttpError(400, "Invalid check: TTL must be > 0 for TTL checks")
-    critical = fields.get_int("FailuresBeforeCritical")
-    if fields.get_int("FailuresBeforeWarning") > critical:
+    failures_before_critical = fields.get_int("FailuresBeforeCritical")
+    if fields.get_int("FailuresBeforeWarning") > failures_before_critical:
         raise HttpError(400, "Invalid check: FailuresBeforeWarning can't be higher than FailuresBeforeCritical")
     headers = fields.get_string_list_map("Header")
     # Parse these for every kind of check, so that an invalid value is rejected rather than ignored.
     timeout_ms = max(0, ns_to_ms(fields.get_duration_ns("Timeout")))
-    after_ns = fields.get_duration_ns("DeregisterCriticalServiceAfter", "deregister_critical_service_after")
+    deregister_after_ns = fields.get_duration_ns("DeregisterCriticalServiceAfter", "deregister_critical_service_after")
     method = fields.get_string("Method")
     body = fields.get_string("Body")
     follows_redirects = not fields.get_bool("DisableRedirects", "disable_redirects")
@@ -188,21 +188,25 @@ def _parse_agent_check(fields: JsonFields, id_field: str) -> CheckDefinition:
     skip_tls_verification = fields.get_bool("TLSSkipVerify", "tls_skip_verify")
     kind = _PROBES[probes[0]] if probes else CheckKind.TTL
     is_http = kind is CheckKind.HTTP
+    deregister_after_ms = 0
+    if deregister_after_ns > 0:
+        deregister_after_ms = max(DEREGISTER_AFTER_MS_MIN, ns_to_ms(deregister_after_ns))
+    header_pairs = tuple((name, value) for name, values in headers.items() for value in values)
     return CheckDefinition(
         id=fields.get_string(id_field),
         name=fields.get_string("Name"),
         kind=kind,
         notes=fields.get_string("Notes"),
         successes_before_passing=min(max(1, fields.get_int("SuccessBeforePassing")), THRESHOLD_MAX),
-        failures_before_critical=min(max(1, critical), THRESHOLD_MAX),
-        deregister_critical_after_ms=max(DEREGISTER_AFTER_MS_MIN, ns_to_ms(after_ns)) if after_ns > 0 else 0,
+        failures_before_critical=min(max(1, failures_before_critical), THRESHOLD_MAX),
+        deregister_critical_after_ms=deregister_after_ms,
         initial=initial,
         ttl_ms=0 if probes else ns_to_ms(ttl_ns),
         target=fields.get_string(probes[0]) if probes else "",
         interval_ms=max(INTERVAL_MS_MIN, ns_to_ms(interval_ns)) if probes else 0,
         timeout_ms=timeout_ms if probes else 0,
         method=method if is_http and method else "GET",
-        headers=tuple((name, value) for name, values in headers.items() for value in values) if is_http else (),
+        headers=header_pairs if is_http else (),
         body=body if is_http else "",
         follows_redirects=follows_redirects or not is_http,
         use_tls=use_tls and kind is CheckKind.GRPC,

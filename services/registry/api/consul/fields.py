@@ -25,7 +25,8 @@ def ns_to_ms(nanoseconds: int) -> int:
     """Converts nanoseconds to milliseconds, rounding up so that a stored duration is never shorter than requested. Caps
     the result at kv's limit of about 285 years.
     """
-    return min(-(-nanoseconds // 1_000_000), TIME_MS_MAX)
+    milliseconds = (nanoseconds + 999_999) // 1_000_000
+    return min(milliseconds, TIME_MS_MAX)
 
 
 Json: TypeAlias = "bool | int | float | str | list[Json] | dict[str, Json] | None"
@@ -58,13 +59,13 @@ class JsonFields:
 
     def get_bool(self, *names: str) -> bool:
         """Returns whether any of the JSON fields `names` is true."""
-        found = False
+        is_any_true = False
         for name in names:
             value = self._values.get(name.casefold(), False)
             if not isinstance(value, bool):
                 raise self._type_error(value, name, "bool")
-            found = found or value
-        return found
+            is_any_true = is_any_true or value
+        return is_any_true
 
     def get_duration_ns(self, *names: str) -> int:
         """Returns the first duration present (Go syntax or nanoseconds), or 0. The result may be negative."""
@@ -100,7 +101,7 @@ class JsonFields:
         return {key: value if isinstance(value, str) else "" for key, value in values.items()}
 
     def get_string_list_map(self, name: str) -> dict[str, tuple[str, ...]]:
-        found: dict[str, tuple[str, ...]] = {}
+        lists: dict[str, tuple[str, ...]] = {}
         for key, values in self._raw_object(name).items():
             if values is None:
                 continue
@@ -109,8 +110,8 @@ class JsonFields:
             for value in values:
                 if not isinstance(value, str):
                     raise self._type_error(value, name, "string")
-            found[key] = tuple(cast("list[str]", values))
-        return found
+            lists[key] = tuple(cast("list[str]", values))
+        return lists
 
     def get_object(self, name: str) -> "JsonFields | None":
         if name.casefold() not in self._values:
@@ -118,12 +119,12 @@ class JsonFields:
         return JsonFields(self._raw_object(name), f"{self._struct}.{name}")
 
     def get_objects(self, name: str) -> "list[JsonFields]":
-        found: list[JsonFields] = []
+        objects: list[JsonFields] = []
         for value in self._get_untyped_list(name):
             if not isinstance(value, dict):
                 raise self._type_error(value, name, "object")
-            found.append(JsonFields(value, f"{self._struct}.{name}"))
-        return found
+            objects.append(JsonFields(value, f"{self._struct}.{name}"))
+        return objects
 
     @property
     def are_all_values_empty(self) -> bool:

@@ -132,36 +132,36 @@ def _compile(text: str, shape: FilterableItemType) -> Predicate:
     return _Parser(_tokenize(text), _SCHEMAS[shape]).parse()
 
 
-def _filter_error(why: str) -> HttpError:
-    return HttpError(400, f"Failed to create boolean expression evaluator: {why}")
+def _filter_error(reason: str) -> HttpError:
+    return HttpError(400, f"Failed to create boolean expression evaluator: {reason}")
 
 
 class _Token(NamedTuple):
     kind: str
     """`quoted`, `word`, or the operator or parenthesis itself."""
     text: str
-    place: int
+    position: int
 
 
 def _tokenize(text: str) -> list[_Token]:
     tokens: list[_Token] = []
-    place = 0
+    position = 0
     end = len(text.rstrip())
-    while place < end:
-        found = _PATTERN.match(text, place)
-        if found is None:
-            raise _filter_error(f"cannot read it from character {place + 1} on")
-        place = found.end() - len(found[0].lstrip())
-        if found["sign"] is not None:
-            tokens.append(_Token(found["sign"], found["sign"], place))
-        elif found["quoted"] is not None:
-            value = re.sub(r"\\(.)", lambda escape: _ESCAPES.get(escape[1], escape[1]), found["quoted"])
-            tokens.append(_Token("quoted", value, place))
-        elif found["raw"] is not None:
-            tokens.append(_Token("quoted", found["raw"], place))
+    while position < end:
+        match = _PATTERN.match(text, position)
+        if match is None:
+            raise _filter_error(f"cannot read it from character {position + 1} on")
+        position = match.end() - len(match[0].lstrip())  # The token starts after the white space.
+        if match["sign"] is not None:
+            tokens.append(_Token(match["sign"], match["sign"], position))
+        elif match["quoted"] is not None:
+            value = re.sub(r"\\(.)", lambda escape: _ESCAPES.get(escape[1], escape[1]), match["quoted"])
+            tokens.append(_Token("quoted", value, position))
+        elif match["raw"] is not None:
+            tokens.append(_Token("quoted", match["raw"], position))
         else:
-            tokens.append(_Token("word", found["word"], place))
-        place = found.end()
+            tokens.append(_Token("word", match["word"], position))
+        position = match.end()
     return tokens
 
 
@@ -184,13 +184,17 @@ class _Parser:
         choices = [self._parse_and(depth)]
         while self._accept("or"):
             choices.append(self._parse_and(depth))
-        return choices[0] if len(choices) == 1 else lambda item: any(choice(item) for choice in choices)
+        if len(choices) == 1:
+            return choices[0]
+        return lambda item: any(choice(item) for choice in choices)
 
     def _parse_and(self, depth: int) -> Predicate:
         terms = [self._parse_term(depth)]
         while self._accept("and"):
             terms.append(self._parse_term(depth))
-        return terms[0] if len(terms) == 1 else lambda item: all(term(item) for term in terms)
+        if len(terms) == 1:
+            return terms[0]
+        return lambda item: all(term(item) for term in terms)
 
     def _parse_term(self, depth: int) -> Predicate:
         if depth > DEPTH_MAX:
@@ -267,20 +271,21 @@ class _Parser:
         return lambda item: not _get_path(item, path)
 
     def _resolve_selector(self, token: _Token) -> tuple[tuple[str, ...], ValueType]:
+        """Returns a selector's path and the type of its field. The last name after a map is a key of that map."""
         path = _parse_selector(token)
-        at: ValueType | Schema | None = self._schema
+        field_type: ValueType | Schema | None = self._schema
         for depth, name in enumerate(path):
-            if isinstance(at, ValueType):
-                if at is ValueType.MAP and depth == len(path) - 1:
+            if isinstance(field_type, ValueType):
+                if field_type is ValueType.MAP and depth == len(path) - 1:
                     return path, ValueType.TEXT
-                at = None
-            elif at is not None:
-                at = at.get(name)
-            if at is None:
+                field_type = None
+            elif field_type is not None:
+                field_type = field_type.get(name)
+            if field_type is None:
                 raise _filter_error(f"Selector {token.text!r} is not valid")
-        if not isinstance(at, ValueType):
+        if not isinstance(field_type, ValueType):
             raise _filter_error(f"Selector {token.text!r} is not valid")
-        return path, at
+        return path, field_type
 
     def _parse_value(self) -> _Token:
         if self._next < len(self._tokens) and self._tokens[self._next].kind in ("word", "quoted"):
@@ -302,7 +307,7 @@ class _Parser:
         if self._next >= len(self._tokens):
             return _filter_error("it ends too early")
         token = self._tokens[self._next]
-        return _filter_error(f"{token.text!r} was not expected at character {token.place + 1}")
+        return _filter_error(f"{token.text!r} was not expected at character {token.position + 1}")
 
 
 def _parse_selector(token: _Token) -> tuple[str, ...]:
@@ -312,7 +317,8 @@ def _parse_selector(token: _Token) -> tuple[str, ...]:
             raise _filter_error(f"Selector {token.text!r} is not valid")
         parts = token.text[1:].split("/")
         return tuple(part.replace("~1", "/").replace("~0", "~") for part in parts)
-    return tuple(found[1] or found[2] for found in re.finditer(r'([^.\[\]"]+)|\["([^"]*)"\]', token.text))
+    matches = re.finditer(r'(?P<dotted>[^.\[\]"]+)|\["(?P<bracketed>[^"]*)"\]', token.text)
+    return tuple(match["dotted"] or match["bracketed"] for match in matches)
 
 
 def _negate(predicate: Predicate) -> Predicate:

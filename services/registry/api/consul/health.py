@@ -25,34 +25,35 @@ class HealthHandler:
     async def list_service_health(self, name: str, query: ConsulQuery) -> Response:
         """`/v1/health/service/:service`: the instances of a service, their nodes and checks."""
         tags = query.get_all("tag")
-        nodes = query.node_metadata
+        metadata = query.node_metadata
         passing = query.get_bool("passing")
 
         def build_items() -> Iterator[dict[str, Json]]:
             for endpoint in self._catalogue.endpoints(name):
-                is_wanted = has_tags(endpoint.instance.tags, tags) and matches_metadata(endpoint.node.metadata, nodes)
+                has_metadata = matches_metadata(endpoint.node.metadata, metadata)
+                is_wanted = has_metadata and has_tags(endpoint.instance.tags, tags)
                 if is_wanted and (not passing or endpoint.health is Health.PASSING):
                     yield endpoint_to_json(endpoint, self._reading.datacenter)
 
-        key = ("health", tags, nodes, passing)
+        key = ("health", tags, metadata, passing)
         return await self._reading.respond_with_list(
             query, WatchTopic(WatchTopicKind.SERVICE, name), key, FilterableItemType.ENDPOINT, build_items
         )
 
     async def list_service_checks(self, name: str, query: ConsulQuery) -> Response:
         """Handles `/v1/health/checks/:service`, which returns the checks of its instances, without node checks."""
-        nodes = query.node_metadata
+        metadata = query.node_metadata
 
         def build_items() -> Iterator[dict[str, Json]]:
             for endpoint in self._catalogue.endpoints(name):
-                if matches_metadata(endpoint.node.metadata, nodes):
+                if matches_metadata(endpoint.node.metadata, metadata):
                     yield from (
                         render_health_check(check, endpoint.instance.tags) for check in endpoint.checks if check.service
                     )
 
         topic = WatchTopic(WatchTopicKind.SERVICE, name)
         return await self._reading.respond_with_list(
-            query, topic, ("checks", nodes), FilterableItemType.CHECK, build_items
+            query, topic, ("checks", metadata), FilterableItemType.CHECK, build_items
         )
 
     async def list_node_checks(self, name: str, query: ConsulQuery) -> Response:
@@ -64,19 +65,19 @@ class HealthHandler:
 
     async def list_checks_in_state(self, name: str, query: ConsulQuery) -> Response:
         """`/v1/health/state/:state`: all checks in a state, or all with `any`."""
-        nodes = query.node_metadata
+        metadata = query.node_metadata
 
         def build_items() -> Iterator[dict[str, Json]]:
             for check in self._catalogue.checks():
-                if name in (_ANY, check.state.health.value) and (
-                    not nodes or self._node_has_metadata(check.node, nodes)
-                ):
+                if name not in (_ANY, check.state.health.value):
+                    continue
+                if not metadata or self._node_has_metadata(check.node, metadata):
                     yield render_health_check(check, self._service_tags(check))
 
         # With a node metadata filter, a change to a node can change the response.
-        topic = WatchTopic(WatchTopicKind.ALL) if nodes else WatchTopic(WatchTopicKind.CHECKS)
+        topic = WatchTopic(WatchTopicKind.ALL) if metadata else WatchTopic(WatchTopicKind.CHECKS)
         return await self._reading.respond_with_list(
-            query, topic, ("state", name, nodes), FilterableItemType.CHECK, build_items
+            query, topic, ("state", name, metadata), FilterableItemType.CHECK, build_items
         )
 
     def _service_tags(self, check: HealthCheck) -> Sequence[str]:

@@ -41,19 +41,19 @@ def _tagged_addresses(instance: domain.Instance) -> dict[str, Json]:
         version = ip_address(instance.address).version
     except ValueError:
         return {}
-    place: Json = {"Address": instance.address, "Port": instance.port}
-    return {f"lan_ipv{version}": place, f"wan_ipv{version}": place}
+    address: Json = {"Address": instance.address, "Port": instance.port}
+    return {f"lan_ipv{version}": address, f"wan_ipv{version}": address}
 
 
 def _named_ports(field: str, instance: domain.Instance) -> dict[str, Json]:
     """Returns `{field: ports}` with the instance's named ports, or an empty dict if it has none."""
-    ports: list[Json] = [{"Name": each.name, "Port": each.port, "Default": each.is_default} for each in instance.ports]
+    ports: list[Json] = [{"Name": port.name, "Port": port.port, "Default": port.is_default} for port in instance.ports]
     return {field: ports} if ports else {}
 
 
 def service_json(instance: domain.Instance, index: int) -> dict[str, Json]:
     """Returns an instance's JSON object, as used in `/v1/health/service` and `/v1/catalog/node`."""
-    shape: dict[str, Json] = {
+    fields: dict[str, Json] = {
         "ID": instance.id,
         "Service": instance.service,
         "Tags": list(instance.tags),
@@ -71,16 +71,16 @@ def service_json(instance: domain.Instance, index: int) -> dict[str, Json]:
     }
     tagged = _tagged_addresses(instance)
     if tagged:
-        shape["TaggedAddresses"] = tagged
-    return shape
+        fields["TaggedAddresses"] = tagged
+    return fields
 
 
 def agent_service_json(instance: domain.Instance, index: int, datacenter: str) -> dict[str, Json]:
     """Returns an instance's JSON object in the format of `/v1/agent/services`."""
-    shape = service_json(instance, index) | {"Datacenter": datacenter}
+    fields = service_json(instance, index) | {"Datacenter": datacenter}
     for name in ("Proxy", "Connect", "PeerName"):
-        del shape[name]
-    return shape
+        del fields[name]
+    return fields
 
 
 def service_node_json(endpoint: Endpoint, datacenter: str) -> dict[str, Json]:

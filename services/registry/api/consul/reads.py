@@ -34,7 +34,7 @@ JITTER_SHARE = 16
 WAITERS_MAX = 4096
 """The maximum number of concurrent blocking queries per process. Further queries get status 429."""
 
-_NS = 1_000_000_000
+_NS_PER_S = 1_000_000_000
 ITEMS_AT_ONCE = 200
 """The number of response items built and encoded per event-loop iteration: about two milliseconds of work."""
 BYTES_AT_ONCE = 1 << 20
@@ -69,11 +69,13 @@ class BlockingQueries:
 
         Raises HttpError (429) if too many requests are waiting.
         """
-        if index <= 0 or self._closed or self._catalogue.last_change_revision(topic) > index or wait_ns < 0:
+        if index <= 0 or wait_ns < 0:  # The request does not block.
+            return
+        if self._closed or self._catalogue.last_change_revision(topic) > index:
             return
         if len(self._waiting) >= self._waiters_max:
             raise HttpError(429, f"{self._waiters_max} blocking queries are already waiting; try another node")
-        wait_s = min(wait_ns / _NS, WAIT_S_MAX) if wait_ns else WAIT_S_DEFAULT
+        wait_s = min(wait_ns / _NS_PER_S, WAIT_S_MAX) if wait_ns else WAIT_S_DEFAULT
         wait_s += self._random.random() * wait_s / JITTER_SHARE
         # `end_waits` expires this scope to end the wait without cancelling the request.
         scope = asyncio.timeout(None)
@@ -132,7 +134,8 @@ class LazyItems:
             if item is None:
                 continue
             if self.named_by:
-                parts.append(encode({str(item[self.named_by]): item.get(self.value_field, item)})[1:-1])
+                member = {str(item[self.named_by]): item.get(self.value_field, item)}
+                parts.append(encode(member)[1:-1])  # Without the braces.
             else:
                 parts.append(encode(item))
             self.encoded_bytes += len(parts[-1])
@@ -146,8 +149,12 @@ class LazyItems:
         """Returns the response that consists of the encoded batches, which it copies only once."""
         opening = b"{" if self.named_by else b"["
         closing = b"}" if self.named_by else b"]"
-        separated = [piece for part in parts if part for piece in (b",", part)]
-        return b"".join((self.enclosure[0], opening, *separated[1:], closing, self.enclosure[1]))
+        before, after = self.enclosure
+        separated: list[bytes] = []
+        for part in parts:
+            if part:
+                separated += (b",", part)
+        return b"".join((before, opening, *separated[1:], closing, after))
 
 
 @dataclass(slots=True)
@@ -195,10 +202,10 @@ class ReadResponder:
     """A cache of encoded responses, each with the index of its watch topic. It is invalid after a reset of kv."""
     visibility: Callable[[], Hashable] = lambda: ()
     """Returns the grants by which `catalogue` is filtered. They are part of the cache key."""
-    _long: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
+    _multi_batch_encoding: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
     """Allows one response of several batches to be encoded at a time, so identical requests hit the cache."""
-    _large: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
-    """Replaces `_long` for a large response, and is held until the response fits in `budget`."""
+    _large_encoding: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
+    """Replaces `_multi_batch_encoding` for a large response, and is held until the response fits in `budget`."""
 
     async def respond(self, query: ConsulQuery, topic: WatchTopic, key: Hashable, make: BodyBuilder) -> Response:
         """Blocks as the query requests, and then responds with the result of `make`.
@@ -238,11 +245,12 @@ class ReadResponder:
             while True:
                 cache_key = (topic, key, pretty, self.visibility())
                 index = self.catalogue.last_change_revision(topic)
-                kept = self.answers.get(cache_key)
-                if kept is not None and kept[0] == index:
-                    return kept
-                del kept
-                if (body := await self._try_encode(make(), permit, pretty=pretty)) is not None:
+                cached = self.answers.get(cache_key)
+                if cached is not None and cached[0] == index:
+                    return cached
+                del cached  # A waiting request must not keep an outdated body in memory.
+                body = await self._try_encode(make(), permit, pretty=pretty)
+                if body is not None:
                     break
                 await permit.acquire()
             self.answers.put(cache_key, (index, body), len(body) + ENTRY_BYTES)
@@ -253,22 +261,29 @@ class ReadResponder:
         finally:
             permit.release()
 
-    async def _try_encode(self, made: "Json | LazyItems", permit: _EncodingPermit, *, pretty: bool) -> bytes | None:
+    async def _try_encode(self, content: "Json | LazyItems", permit: _EncodingPermit, *, pretty: bool) -> bytes | None:
         """Returns the encoded response, or None if the request must first wait for `permit`."""
-        if isinstance(made, LazyItems):
+        if isinstance(content, LazyItems):
             parts: list[bytes] = []
-            while (part := made.encode_batch()) is not None:
+            while (part := content.encode_batch()) is not None:
                 parts.append(part)
-                is_large = made.encoded_bytes > limits.LARGE_RESPONSE_BYTES or permit.semaphore is self._large
+                is_large = (
+                    content.encoded_bytes > limits.LARGE_RESPONSE_BYTES or permit.semaphore is self._large_encoding
+                )
                 if is_large or len(parts) > 1:
-                    if not await permit.try_switch(self._large if is_large else self._long):
+                    semaphore = self._large_encoding if is_large else self._multi_batch_encoding
+                    if not await permit.try_switch(semaphore):
                         return None
                     await asyncio.sleep(0)
-            body = made.join(parts)
+            body = content.join(parts)
         else:
-            body = encode(made)
-        body = indent_json(body) if pretty else body
-        return body if len(body) <= limits.LARGE_RESPONSE_BYTES or await permit.try_switch(self._large) else None
+            body = encode(content)
+        if pretty:
+            body = indent_json(body)
+        if len(body) <= limits.LARGE_RESPONSE_BYTES:
+            return body
+        has_permit = await permit.try_switch(self._large_encoding)
+        return body if has_permit else None
 
     def check_ready(self) -> None:
         """Raises HttpError (500) until the catalogue has been loaded from kv."""
@@ -299,6 +314,7 @@ def encode_json(value: Json, *, pretty: bool) -> bytes:
 
 def indent_json(body: bytes) -> bytes:
     """Indents JSON as Consul does for `?pretty`. Raises HttpError (500) if the result could exceed the size limit."""
-    if len(body) > (bytes_max := limits.RESPONSE_BYTES_MAX // INDENT_GROWTH):
+    bytes_max = limits.RESPONSE_BYTES_MAX // INDENT_GROWTH
+    if len(body) > bytes_max:
         raise HttpError(500, f"the response exceeds {bytes_max} bytes; omit the parameter pretty")
     return msgspec.json.format(body, indent=4) + b"\n"

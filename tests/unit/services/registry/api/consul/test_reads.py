@@ -240,7 +240,7 @@ async def test_agent_health_has_the_status_of_its_body_after_waiting(monkeypatch
     target = "/v1/agent/health/service/name/web"
     for name in "ab":
         await registry.register("web", ID=name, Checks=[{"TTL": "900s", "CheckID": name, "Status": "passing"}])
-    async with registry.consul.reading._long:
+    async with registry.consul.reading._multi_batch_encoding:
         waiting = [asyncio.create_task(registry.get(target)) for _ in range(2)]
         await asyncio.sleep(0)
         await registry.put("/v1/agent/check/fail/a")
