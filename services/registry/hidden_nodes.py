@@ -21,12 +21,21 @@ class HiddenNodes(NamedTuple):
         Only denials of the kind `node` count. One without a kind is usually meant for services, and must not remove
         the instances of other services from discovery because their node has a similar name.
         """
-        denials = [each for each in policy.grants if each.deny and each.kind == "node"] if policy is not None else []
-        return HiddenNodes(tuple(Policy(denials).ranges("read")[1]) if denials else ())
+        if policy is None:
+            return HiddenNodes()
+        denials = [grant for grant in policy.grants if grant.deny and grant.kind == "node"]
+        if not denials:
+            return HiddenNodes()
+        _, denied_ranges = Policy(denials).ranges("read")
+        return HiddenNodes(tuple(denied_ranges))
 
     def includes(self, node: str) -> bool:
         if not self.ranges:
             return False
         name = fold_case(node).encode(errors="surrogatepass")
-        at = bisect_right(self.ranges, name, key=itemgetter(0)) - 1
-        return at >= 0 and (not self.ranges[at][1] or name < self.ranges[at][1])
+        # Only the last range that starts at or before the name can contain it.
+        index = bisect_right(self.ranges, name, key=itemgetter(0)) - 1
+        if index < 0:
+            return False
+        _, end = self.ranges[index]
+        return not end or name < end

@@ -51,6 +51,7 @@ class _QueuedPlan:
         self.size = self.request.ByteSize()
         self.writes: set[Key] = set(plan.writes)
         self.touches: set[Key] = self.writes | plan.guards.keys()
+        """The keys that the plan writes or compares."""
         self.is_alone = bool(plan.empty_nodes)
         """Whether the plan needs its own transaction: it compares a key range, which conflict detection omits."""
         self.trace = CURRENT_TRACE.get()
@@ -62,31 +63,32 @@ class TransactionBatcher:
 
     def __init__(self, kv: KvClient) -> None:
         self._kv = kv
-        self._waiting: deque[_QueuedPlan] = deque()
-        self._sending: set[asyncio.Task[None]] = set()
+        self._queue: deque[_QueuedPlan] = deque()
+        self._in_flight: set[asyncio.Task[None]] = set()
         self.plans = 0
         self.transactions = 0
 
     async def commit(self, plan: WritePlan) -> CommitOutcome:
-        """Commits a write plan to kv. Raises KvError, or Invalid if a record is too large."""
-        waiting = _QueuedPlan(plan)
-        self._waiting.append(waiting)
+        """Commits a write plan to kv. Raises KvError, or InvalidRequest if a record is too large."""
+        queued = _QueuedPlan(plan)
+        self._queue.append(queued)
         self._start_transactions()
-        return await waiting.answer
+        return await queued.answer
 
     def _start_transactions(self) -> None:
-        while self._waiting and len(self._sending) < IN_FLIGHT_MAX:
-            task = asyncio.create_task(self._send_batch(list(self._take_batch())), name="registry-transaction")
-            self._sending.add(task)
+        while self._queue and len(self._in_flight) < IN_FLIGHT_MAX:
+            batch = list(self._take_batch())
+            task = asyncio.create_task(self._send_batch(batch), name="registry-transaction")
+            self._in_flight.add(task)
             task.add_done_callback(self._on_transaction_done)
 
     def _on_transaction_done(self, task: "asyncio.Task[None]") -> None:
-        self._sending.discard(task)
+        self._in_flight.discard(task)
         self._start_transactions()
 
     def _take_batch(self) -> Iterator[_QueuedPlan]:
         """Dequeues and yields the first queued write plan, and the next ones that can share its kv transaction."""
-        first = self._waiting.popleft()
+        first = self._queue.popleft()
         yield first
         if first.is_alone:
             return
@@ -94,8 +96,8 @@ class TransactionBatcher:
         touches = set(first.touches)
         size = first.size
         count = 1
-        while self._waiting and count < PLANS_MAX:
-            following = self._waiting[0]
+        while self._queue and count < PLANS_MAX:
+            following = self._queue[0]
             size += following.size
             if following.is_alone or size > BYTES_MAX:
                 return
@@ -104,71 +106,68 @@ class TransactionBatcher:
             writes |= following.writes
             touches |= following.touches
             count += 1
-            yield self._waiting.popleft()
+            yield self._queue.popleft()
 
     async def _send_batch(self, batch: list[_QueuedPlan]) -> None:
-        batch = [waiting for waiting in batch if not waiting.answer.done()]
+        batch = [queued for queued in batch if not queued.answer.done()]
         if not batch:
             return
         # The task may have inherited another request's trace. A shared transaction joins its first recorded one.
         CURRENT_TRACE.set(None)
-        for waiting in batch:
-            if isinstance(waiting.trace, Span):
-                CURRENT_TRACE.set(waiting.trace)
+        for queued in batch:
+            if isinstance(queued.trace, Span):
+                CURRENT_TRACE.set(queued.trace)
                 break
         self.plans += len(batch)
         self.transactions += 1
         try:
             if len(batch) == 1:
-                answered = await self._kv.txn(batch[0].request)
-                succeeded = [answered.response.succeeded]
+                result = await self._kv.txn(batch[0].request)
+                succeeded = [result.response.succeeded]
             else:
-                request = pb.TxnRequest(success=[pb.RequestOp(request_txn=waiting.request) for waiting in batch])
-                answered = await self._kv.txn(request)
-                succeeded = [each.response_txn.succeeded for each in answered.response.responses]
+                request = pb.TxnRequest(success=[pb.RequestOp(request_txn=queued.request) for queued in batch])
+                result = await self._kv.txn(request)
+                succeeded = [response.response_txn.succeeded for response in result.response.responses]
         except KvRefused as refused:
             # kv rejects the whole batch if one plan is invalid, and writes nothing. Retry each plan alone.
             if len(batch) > 1:
-                await asyncio.gather(*(self._send_batch([waiting]) for waiting in batch))
+                await asyncio.gather(*(self._send_batch([queued]) for queued in batch))
                 return
             _fail_batch(batch, refused)
         except KvUnavailable as error:
             _fail_batch(batch, error)
-            _fail_batch(self._waiting, KvUnavailable(error.code, error.message, definite=True))
-            self._waiting.clear()
+            _fail_batch(self._queue, KvUnavailable(error.code, error.message, definite=True))
+            self._queue.clear()
         except BaseException as error:
             _fail_batch(batch, error)
             if not isinstance(error, Exception):
                 raise
         else:
-            revision = answered.response.header.revision
-            for waiting, done in zip(batch, succeeded, strict=True):
-                if not waiting.answer.done():
-                    waiting.answer.set_result(CommitOutcome(done, revision, answered.is_repeated))
+            revision = result.response.header.revision
+            for queued, done in zip(batch, succeeded, strict=True):
+                if not queued.answer.done():
+                    queued.answer.set_result(CommitOutcome(done, revision, result.is_repeated))
 
 
 def _fail_batch(batch: Iterable[_QueuedPlan], error: BaseException) -> None:
-    for waiting in batch:
-        if waiting.answer.done():
+    for queued in batch:
+        if queued.answer.done():
             continue
         if isinstance(error, asyncio.CancelledError):
-            waiting.answer.cancel()
+            queued.answer.cancel()
         else:
-            waiting.answer.set_exception(error)
+            queued.answer.set_exception(error)
 
 
 def to_txn_request(plan: WritePlan) -> pb.TxnRequest:
     """Converts a `WritePlan` to a kv transaction request."""
-    return pb.TxnRequest(
-        compare=[
-            *(
-                pb.Compare(key=encode_key(key), target=pb.Compare.MOD, result=pb.Compare.EQUAL, mod_revision=revision)
-                for key, revision in plan.guards.items()
-            ),
-            *map(_node_is_empty_condition, plan.empty_nodes),
-        ],
-        success=[_to_request_op(write) for write in plan.writes.values()] or [_EMPTY_READ],
-    )
+    comparisons = [
+        pb.Compare(key=encode_key(key), target=pb.Compare.MOD, result=pb.Compare.EQUAL, mod_revision=revision)
+        for key, revision in plan.guards.items()
+    ]
+    comparisons += map(_node_is_empty_condition, plan.empty_nodes)
+    operations = [_to_request_op(write) for write in plan.writes.values()]
+    return pb.TxnRequest(compare=comparisons, success=operations or [_EMPTY_READ])
 
 
 def _to_request_op(write: PlannedKvWrite) -> pb.RequestOp:
@@ -197,8 +196,8 @@ class KvStore:
         self.batches = TransactionBatcher(kv)
         self._mirror = mirror
         self._within_s = within_s
-        self._forgotten: deque[int] = deque()
-        self._has_forgotten = asyncio.Event()
+        self._leases_to_revoke: deque[int] = deque()
+        self._revocation_queued = asyncio.Event()
 
     async def commit(self, plan: WritePlan) -> CommitOutcome:
         try:
@@ -213,7 +212,8 @@ class KvStore:
             raise _to_unavailable(error) from error
         # A read-only plan whose comparisons succeeded has nothing to wait for.
         if plan.writes or not outcome.done:
-            await self._wait_for_revision(outcome.revision, definite=not outcome.done and not outcome.is_repeated)
+            wrote_nothing = not outcome.done and not outcome.is_repeated
+            await self._wait_for_revision(outcome.revision, definite=wrote_nothing)
         return outcome
 
     async def catch_up(self) -> None:
@@ -237,9 +237,9 @@ class KvStore:
             raise _to_unavailable(error) from error
 
     def revoke_later(self, lease: int) -> None:
-        if len(self._forgotten) < QUEUED_REVOCATIONS_MAX:
-            self._forgotten.append(lease)
-            self._has_forgotten.set()
+        if len(self._leases_to_revoke) < QUEUED_REVOCATIONS_MAX:
+            self._leases_to_revoke.append(lease)
+            self._revocation_queued.set()
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -248,10 +248,10 @@ class KvStore:
 
     async def _revoke_queued(self) -> None:
         while True:
-            while not self._forgotten:
-                self._has_forgotten.clear()
-                await self._has_forgotten.wait()
-            lease = self._forgotten.popleft()
+            while not self._leases_to_revoke:
+                self._revocation_queued.clear()
+                await self._revocation_queued.wait()
+            lease = self._leases_to_revoke.popleft()
             try:
                 await self._kv.revoke(lease)
             except KvError as error:

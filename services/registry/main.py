@@ -60,21 +60,22 @@ class RegistryService(Service[RegistryConfig]):
             peers = KvPeerSource((), section.kv, net=net, random=random)
         self._kv = KvClient(peers, net=process.inner_net, random=random, clock=self._clock, within_s=within_s)
         self._counters = counters = RegistryCounters()
-        self._catalogue = copy = MemoryCatalogue(self._clock)
-        self._mirror = CatalogueMirror(self._kv, copy, counters)
+        self._catalogue = catalogue = MemoryCatalogue(self._clock)
+        self._mirror = CatalogueMirror(self._kv, catalogue, counters)
         self._store = KvStore(self._kv, self._mirror, within_s=within_s)
-        shared = RegistryNode(section.shared_node, section.shared_address or split_address(address)[0])
-        self._registrar = CatalogueRegistrar(copy, self._store, self._clock, shared=shared, counters=counters)
-        self._entry = ConsulServiceRegistration(copy, self._registrar, config.node, *split_address(address))
+        host, client_port = split_address(address)
+        shared = RegistryNode(section.shared_node, section.shared_address or host)
+        self._registrar = CatalogueRegistrar(catalogue, self._store, self._clock, shared=shared, counters=counters)
+        self._self_registration = ConsulServiceRegistration(catalogue, self._registrar, config.node, host, client_port)
         record = ProcessRecord(address)
-        self._keep_alive = ProcessKeepAlive(self._kv, copy, config.node, record, ttl_s=section.process_ttl_s)
+        self._keep_alive = ProcessKeepAlive(self._kv, catalogue, config.node, record, ttl_s=section.process_ttl_s)
         self._checks: CheckRunner | None = None
         """The health check runner, or None until `start_tasks` creates it after membership has started."""
-        self._checking: asyncio.Task[None] | None = None
-        self._keeping: asyncio.Task[None] | None = None
-        self._listing: asyncio.Task[None] | None = None
+        self._checks_task: asyncio.Task[None] | None = None
+        self._keep_alive_task: asyncio.Task[None] | None = None
+        self._self_registration_task: asyncio.Task[None] | None = None
         self._servicer = RegistryServicer(
-            copy,
+            catalogue,
             self._registrar,
             lambda: self._checks,
             counters,
@@ -87,7 +88,7 @@ class RegistryService(Service[RegistryConfig]):
         settings = ConsulSettings(address, datacenter=config.dns.datacenter, waiters_max=section.http_waiting_max)
         self._consul = ConsulApi(
             process.pipeline,
-            copy,
+            catalogue,
             self._registrar,
             self._clock,
             random,
@@ -105,7 +106,7 @@ class RegistryService(Service[RegistryConfig]):
         )
         self._servicer.add_to_server(port.server)
         # DNS has no credentials, so its clients are anonymous.
-        dns_view = copy if process.users is None else visible_catalogue(copy, process.users.access.anonymous)
+        dns_view = catalogue if process.users is None else visible_catalogue(catalogue, process.users.access.anonymous)
         dns = DnsServer(process.pipeline, net, self._clock, random, dns_view, config.dns)
         if process.users is not None:
             process.users.access.subscribe(dns.clear_caches)
@@ -119,35 +120,35 @@ class RegistryService(Service[RegistryConfig]):
         scope.spawn(self._mirror.run(), name="mirror")
         spawn_job(scope, "lease revocation", self._store.run)
         spawn_job(scope, "tombstone removal", TombstoneCollector(self._catalogue, self._store, self.config.node).run)
-        self._keeping = spawn_job(scope, "process record", self._keep_alive.run)
-        self._listing = spawn_job(scope, "self-registration", self._entry.run)
-        self._checking = scope.spawn(checks.run(), name="checks")
+        self._keep_alive_task = spawn_job(scope, "process record", self._keep_alive.run)
+        self._self_registration_task = spawn_job(scope, "self-registration", self._self_registration.run)
+        self._checks_task = scope.spawn(checks.run(), name="checks")
         scope.spawn(self._servicer.run(), name="watchers")
 
     def checks(self) -> list[Check]:
         """Returns the readiness checks. A process is ready once it has loaded the catalogue and stored its own record.
         While kv is unavailable, it serves from its replica and marks responses as stale.
         """
-        copy = self._catalogue
-        detail = "" if copy.is_ready else "waiting for the catalog to load from kv"
+        catalogue = self._catalogue
+        detail = "" if catalogue.is_ready else "waiting for the catalog to load from kv"
         if not self._kv.is_reachable:
-            detail = "kv does not respond" if copy.is_ready else "waiting for kv to respond"
-        elif copy.is_ready and copy.staleness.is_stale:
+            detail = "kv does not respond" if catalogue.is_ready else "waiting for kv to respond"
+        elif catalogue.is_ready and catalogue.staleness.is_stale:
             detail = "kv does not respond; responses may be stale"
-        is_listed = self._keep_alive.is_process_registered
+        is_registered = self._keep_alive.is_process_registered
         return [
-            Check("registry read", copy.is_ready, detail),
+            Check("registry read", catalogue.is_ready, detail),
             Check(
                 "takes its share of the checks",
-                is_listed,
-                "" if is_listed else "waiting for kv to store this node's record",
+                is_registered,
+                "" if is_registered else "waiting for kv to store this node's record",
             ),
         ]
 
     def quorum_detector(self) -> QuorumDetector:
-        copy = self._catalogue
+        catalogue = self._catalogue
         return ConditionDetector(
-            lambda: copy.is_ready and copy.staleness.is_stale,
+            lambda: catalogue.is_ready and catalogue.staleness.is_stale,
             "this node cannot reach kv",
             after_s=0.0,  # The catalog becomes stale only after several seconds.
             end_waits=self._consul.end_idle_blocking_queries,
@@ -155,10 +156,10 @@ class RegistryService(Service[RegistryConfig]):
 
     async def drain(self) -> None:
         # Stop running checks before other processes take them over.
-        for task in (self._checking, self._keeping, self._listing):
+        for task in (self._checks_task, self._keep_alive_task, self._self_registration_task):
             if task is not None:
                 task.cancel()
-        await _remove_own_records(self._keep_alive, self._entry)
+        await _remove_own_records(self._keep_alive, self._self_registration)
         self._servicer.stop()
         self._consul.end_blocking_queries()
 
@@ -197,20 +198,20 @@ class RegistryService(Service[RegistryConfig]):
         return checks
 
     def _register_metrics(self) -> None:
-        copy = self._catalogue
+        catalogue = self._catalogue
         batches = self._store.batches
         gauges: dict[str, tuple[str, Callable[[], float]]] = {
-            "waiting_queries": ("Blocking queries waiting for a change.", lambda: copy.topics.waiter_count),
-            "services": ("Services that have instances.", lambda: len(copy.services())),
-            "instances": ("Instances.", lambda: copy.count(KeyKind.INSTANCE)),
-            "nodes": ("Nodes.", lambda: copy.count(KeyKind.NODE)),
-            "checks": ("Checks.", lambda: copy.count(KeyKind.CHECK)),
-            "beats_running": ("TTL checks with an unexpired heartbeat.", lambda: copy.count(KeyKind.BEAT)),
-            "processes": ("Live registry processes.", lambda: copy.count(KeyKind.PROCESS)),
-            "kv_revision": ("The kv revision that the local replica has reached.", lambda: copy.revision),
+            "waiting_queries": ("Blocking queries waiting for a change.", lambda: catalogue.topics.waiter_count),
+            "services": ("Services that have instances.", lambda: len(catalogue.services())),
+            "instances": ("Instances.", lambda: catalogue.count(KeyKind.INSTANCE)),
+            "nodes": ("Nodes.", lambda: catalogue.count(KeyKind.NODE)),
+            "checks": ("Checks.", lambda: catalogue.count(KeyKind.CHECK)),
+            "beats_running": ("TTL checks with an unexpired heartbeat.", lambda: catalogue.count(KeyKind.BEAT)),
+            "processes": ("Live registry processes.", lambda: catalogue.count(KeyKind.PROCESS)),
+            "kv_revision": ("The kv revision that the local replica has reached.", lambda: catalogue.revision),
             "kv_silence_seconds": (
                 "Seconds since the last contact with kv while the replica is stale; otherwise 0.",
-                lambda: copy.staleness.behind_ms / 1000,
+                lambda: catalogue.staleness.behind_ms / 1000,
             ),
             "kv_failures": ("Failed attempts of calls to kv.", lambda: self._kv.failures),
             "kv_plans": ("Writes sent to kv since the start.", lambda: batches.plans),
@@ -224,9 +225,9 @@ class RegistryService(Service[RegistryConfig]):
         ScrapeTimeCollector(self.process.metrics, "orrery_registry_", self._counters, *samples)
 
 
-async def _remove_own_records(keeper: ProcessKeepAlive, entry: ConsulServiceRegistration) -> None:
+async def _remove_own_records(keep_alive: ProcessKeepAlive, registration: ConsulServiceRegistration) -> None:
     try:
         async with asyncio.timeout(LEAVE_S_MAX):
-            await asyncio.gather(keeper.remove_record(), entry.deregister())
+            await asyncio.gather(keep_alive.remove_record(), registration.deregister())
     except TimeoutError:
         _log.debug("timed out removing this process's records from kv")

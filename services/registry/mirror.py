@@ -30,6 +30,7 @@ class CatalogueMirror:
         self._catalogue = copy
         self._counters = counters
         self._gap = asyncio.Event()
+        """Set when the watch has missed changes, so that all records must be reloaded."""
         self._logged = 0
         self._unreadable: set[bytes] = set()
 
@@ -92,19 +93,26 @@ class CatalogueMirror:
         self._unreadable.clear()
         async for page in self._kv.pages(RangeRequest(key=PREFIX, range_end=prefix_end(PREFIX))):
             revision = revision or page.header.revision
-            updates += [update for pair in page.kvs if (update := self._decode_update(pair, is_put=True)) is not None]
+            for pair in page.kvs:
+                update = self._decode_update(pair, is_put=True)
+                if update is not None:
+                    updates.append(update)
         return updates, revision
 
     def _decode_update(self, pair: KeyValue, *, is_put: bool) -> RecordUpdate | None:
         """Decodes a record. Returns None for a key that is not the registry's."""
         self._unreadable.discard(pair.key)
         key = decode_key(pair.key)
+        if key is None:
+            if is_put:
+                self._record_unreadable(pair.key, "not a key of the registry")
+            return None
         if not is_put:
-            return None if key is None else RecordUpdate(key, None, pair.mod_revision)
-        record = UnreadableRecord("not a key of the registry") if key is None else decode_value(key, pair.value)
+            return RecordUpdate(key, None, pair.mod_revision)
+        record = decode_value(key, pair.value)
         if isinstance(record, UnreadableRecord):
             self._record_unreadable(pair.key, record.reason)
-        return None if key is None else RecordUpdate(key, record, pair.mod_revision, pair.lease)
+        return RecordUpdate(key, record, pair.mod_revision, pair.lease)
 
     def _record_unreadable(self, key: bytes, reason: str) -> None:
         self._unreadable.add(key)

@@ -65,7 +65,9 @@ class Key(_Key):
     __slots__ = ()
 
     def __new__(cls, kind: KeyKind, name: str, id: str = "") -> Self:  # noqa: A002
-        return cls._make((kind, name if kind is KeyKind.PROCESS else fold_case(name), fold_case(id)))
+        if kind is not KeyKind.PROCESS:
+            name = fold_case(name)
+        return cls._make((kind, name, fold_case(id)))
 
 
 class CheckRecord(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -154,14 +156,19 @@ def decode_key(raw: bytes) -> Key | None:
     except UnicodeDecodeError:
         return None
     kind = _KINDS.get(kind_text)
-    if kind is None or not raw.startswith(PREFIX) or (kind is not KeyKind.PROCESS and rest != fold_case(rest)):
+    if kind is None or not raw.startswith(PREFIX):
+        return None
+    if kind is not KeyKind.PROCESS and rest != fold_case(rest):
         return None
     if kind in _HAVE_ID:
         name, _, id_ = rest.partition("/")
         return Key(kind, name, id_) if name and id_ else None
     if kind is KeyKind.WATERMARK:
         return Key(kind, "") if not rest else None
-    return Key(kind, rest) if rest and (kind is KeyKind.SERVICE_TOMBSTONE or "/" not in rest) else None
+    may_contain_slash = kind is KeyKind.SERVICE_TOMBSTONE
+    if "/" in rest and not may_contain_slash:
+        return None
+    return Key(kind, rest) if rest else None
 
 
 def encode_value(record: Record) -> bytes:
@@ -186,14 +193,14 @@ def _validate_record(key: Key, record: Record) -> None:
     """Validates a record like client input, because another writer may have stored it. Raises InvalidRequest."""
     if isinstance(record, Instance):
         validate_instance(record)
-        same = (fold_case(record.node), fold_case(record.id)) == key[1:]
+        matches_key = fold_case(record.node) == key.name and fold_case(record.id) == key.id
     elif isinstance(record, CheckRecord):
         validate_check_definition(record.definition, "check")
-        same = fold_case(record.definition.id) == key.id
+        matches_key = fold_case(record.definition.id) == key.id
     elif isinstance(record, RegistryNode):
         validate_node(record)
-        same = fold_case(record.name) == key.name
+        matches_key = fold_case(record.name) == key.name
     else:
         return
-    if not same:
+    if not matches_key:
         raise InvalidRequest("the record's name does not match its key")

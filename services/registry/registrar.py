@@ -31,7 +31,7 @@ ATTEMPTS_MAX = 16
 CONCURRENT_WRITES_MAX = 64
 """Maximum number of concurrent writes for the heartbeats of one request, or for the instances of a removed node."""
 
-Maker = Callable[[], WritePlan]
+PlanBuilder = Callable[[], WritePlan]
 T = TypeVar("T")
 
 
@@ -40,6 +40,7 @@ class CatalogueRegistrar:
     """Registers and deregisters nodes, instances and checks through conditional writes to kv."""
 
     copy: MemoryCatalogue
+    """This process's replica of the records in kv."""
     store: RegistryStore
     clock: Clock
     _: KW_ONLY
@@ -67,8 +68,8 @@ class CatalogueRegistrar:
     ) -> int:
         """Creates or updates an instance and its checks. Removes its other checks unless `keep_other_checks` is set.
 
-        An unchanged check keeps its state. `node` is also written if it differs. Raises InvalidRequest, and Exists if
-        the id belongs to another service and `take_over` is not set.
+        An unchanged check keeps its state. `node` is also written if it differs. Raises InvalidRequest, and
+        AlreadyExists if the id belongs to another service and `take_over` is not set.
         """
         instance, checks = validation.with_instance_defaults(instance, checks, self.shared_node)
         validation.validate_registration(instance, checks)
@@ -114,7 +115,8 @@ class CatalogueRegistrar:
         Returns False, and keeps the node, if the check or an instance changes or an instance is registered meanwhile.
         """
         node = check.node
-        plans = [write_plans.plan_instance_removal(self.copy, node, each.id) for each in self.copy.instances_on(node)]
+        instances = self.copy.instances_on(node)
+        plans = [write_plans.plan_instance_removal(self.copy, node, instance.id) for instance in instances]
         node_plan = write_plans.plan_node_removal(self.copy, node)
 
         async def commit(plan: WritePlan) -> bool:
@@ -122,7 +124,10 @@ class CatalogueRegistrar:
             outcome = await self._commit(plan)
             return outcome is not None and outcome.done
 
-        return all(await _gather_limited(partial(commit, plan) for plan in plans)) and await commit(node_plan)
+        removed = await _gather_limited(partial(commit, plan) for plan in plans)
+        if not all(removed):
+            return False
+        return await commit(node_plan)
 
     async def register_node(self, node: RegistryNode) -> int:
         """Creates or updates a node. Raises InvalidRequest."""
@@ -143,7 +148,8 @@ class CatalogueRegistrar:
         self.authorize(WritePlan(writes={node_key: PlannedKvWrite(node_key, None)}))
         for attempt in range(ATTEMPTS_MAX):
             instances = self.copy.instances_on(name)
-            with interface.after_partial_write(bool(attempt or instances)), suppress(_NodeNotEmpty):
+            may_have_written = attempt > 0 or bool(instances)
+            with interface.after_partial_write(may_have_written), suppress(_NodeNotEmpty):
                 await _gather_limited(partial(self._deregister_if_exists, name, instance.id) for instance in instances)
                 return await self._plan_and_commit(build_plan)
         raise interface.StoreUnavailable(
@@ -181,55 +187,56 @@ class CatalogueRegistrar:
         self.counters.beats += len(beats)
         beats = [beat if beat.node else dataclasses.replace(beat, node=self.shared_node) for beat in beats]
         results: list[interface.RegistryError | None] = [None] * len(beats)
-        known: list[int] = []
-        for number, beat in enumerate(beats):
+        # `valid`, `renewals` and `writes` refer to heartbeats by their index in `beats` and `results`.
+        valid: list[int] = []
+        for index, beat in enumerate(beats):
             try:
                 validation.validate_heartbeat(beat)
-                known.append(number)
+                valid.append(index)
             except interface.InvalidRequest as error:
-                results[number] = error
-        if any(self.copy.check(beats[number].node, beats[number].check_id) is None for number in known):
-            # They may have been registered at another process just now.
+                results[index] = error
+        if any(self.copy.check(beats[index].node, beats[index].check_id) is None for index in valid):
+            # An unknown check may have been registered at another process just now.
             try:
                 await self.store.catch_up()
             except interface.StoreUnavailable as error:
-                for number in known:
-                    results[number] = error
+                for index in valid:
+                    results[index] = error
                 return results
         renewals: list[tuple[int, Awaitable[bool]]] = []
         writes: list[int] = []
-        for number in known:
+        for index in valid:
             try:
-                self._authorize_checks(beats[number].node, [beats[number].check_id])
+                self._authorize_checks(beats[index].node, [beats[index].check_id])
             except interface.PermissionDenied as error:
-                results[number] = error
+                results[index] = error
                 continue
-            lease = self._renewable_lease(beats[number])
+            lease = self._renewable_lease(beats[index])
             if lease:
-                renewals.append((number, self.store.renew_lease(lease)))
+                renewals.append((index, self.store.renew_lease(lease)))
             else:
-                writes.append(number)
-        answers = await asyncio.gather(*(renewal for _, renewal in renewals), return_exceptions=True)
-        for (number, _), answer in zip(renewals, answers, strict=True):
-            if isinstance(answer, interface.RegistryError):
-                results[number] = answer
-            elif isinstance(answer, BaseException):
-                raise answer
-            elif not answer:
-                writes.append(number)
-        failure = next((each for each in answers if isinstance(each, interface.StoreUnavailable)), None)
+                writes.append(index)
+        outcomes = await asyncio.gather(*(renewal for _, renewal in renewals), return_exceptions=True)
+        for (index, _), outcome in zip(renewals, outcomes, strict=True):
+            if isinstance(outcome, interface.RegistryError):
+                results[index] = outcome
+            elif isinstance(outcome, BaseException):
+                raise outcome
+            elif not outcome:
+                writes.append(index)  # The lease has expired, so the heartbeat needs a new one.
+        failure = next((outcome for outcome in outcomes if isinstance(outcome, interface.StoreUnavailable)), None)
 
-        async def write(number: int) -> None:
+        async def write(index: int) -> None:
             nonlocal failure
             if failure is not None:  # The write would wait for another timeout.
-                results[number] = interface.StoreUnavailable(str(failure), definite=True)
+                results[index] = interface.StoreUnavailable(str(failure), definite=True)
                 return
             try:
-                results[number] = await self._write_heartbeat(beats[number])
+                results[index] = await self._write_heartbeat(beats[index])
             except interface.StoreUnavailable as error:
-                results[number] = failure = error
+                results[index] = failure = error
 
-        await _gather_limited(partial(write, number) for number in writes)
+        await _gather_limited(partial(write, index) for index in writes)
         self.counters.beats_failed += sum(result is not None for result in results)
         return results
 
@@ -249,8 +256,9 @@ class CatalogueRegistrar:
         if outcome.done:
             return True
         if outcome.is_repeated:
-            now = self.copy.check(check.node, check.definition.id)
-            return now is not None and now.state == state and now.definition == check.definition
+            # An earlier attempt of the same transaction may have succeeded.
+            current = self.copy.check(check.node, check.definition.id)
+            return current is not None and current.state == state and current.definition == check.definition
         return False
 
     # ---- internals
@@ -272,37 +280,40 @@ class CatalogueRegistrar:
         view = self.copy.node(name)
         return view.node if view is not None else self.shared
 
-    async def _plan_and_commit(self, make: Maker, key: Key | None = None) -> int:
-        """Commits the write plan that `make` builds, and builds it again after a conflict. Returns the revision of the
-        write, or the revision of `key` if nothing was written.
+    async def _plan_and_commit(self, build_plan: PlanBuilder, key: Key | None = None) -> int:
+        """Commits the write plan that `build_plan` returns, and builds it again after a conflict. Returns the revision
+        of the write, or the revision of `key` if nothing was written.
         """
-        is_current = False
-        maybe_done = False
+        is_caught_up = False
+        may_have_written = False
         attempts = 0
         while attempts < ATTEMPTS_MAX:
             try:
-                plan = make()
+                plan = build_plan()
             except (interface.InvalidRequest, interface.NotFound, interface.AlreadyExists) as error:
-                if isinstance(error, interface.NotFound) and maybe_done:
+                if isinstance(error, interface.NotFound) and may_have_written:
                     # An earlier attempt removed it.
                     return self.copy.revision
-                if is_current:
+                if is_caught_up:
                     raise
-                with interface.after_partial_write(maybe_done):
+                with interface.after_partial_write(may_have_written):
                     await self.store.catch_up()
-                is_current = True
+                is_caught_up = True
                 continue
-            with interface.after_partial_write(maybe_done):
+            with interface.after_partial_write(may_have_written):
                 outcome = await self._commit(plan)
             if outcome is not None and outcome.done:
                 stored = self.copy.get_stored(key) if key is not None else None
-                return outcome.revision if plan.writes or stored is None else stored.revision
+                if plan.writes or stored is None:
+                    return outcome.revision
+                return stored.revision
             # The replica has now reached the revision at which the plan failed.
-            is_current = outcome is not None
-            maybe_done |= outcome is None or outcome.is_repeated
+            is_caught_up = outcome is not None
+            if outcome is None or outcome.is_repeated:
+                may_have_written = True
             self.counters.conflicts += 1
             attempts += 1
-        raise interface.StoreUnavailable("too many conflicts with concurrent writes", definite=not maybe_done)
+        raise interface.StoreUnavailable("too many conflicts with concurrent writes", definite=not may_have_written)
 
     async def _commit(self, plan: WritePlan) -> CommitOutcome | None:
         """Grants the leases that `plan` needs, then commits the plan. Returns None if a lease has expired."""
@@ -313,11 +324,12 @@ class CatalogueRegistrar:
                 leases.append(await self.store.grant_lease(ttl_s))
                 plan.writes[key] = PlannedKvWrite(key, HeartbeatRecord(ttl_s), leases[-1])
             outcome = await self.store.commit(plan)
-        except (LeaseExpired, interface.StoreUnavailable) as error:
-            if isinstance(error, LeaseExpired) or error.definite:
+        except LeaseExpired:
+            self._queue_lease_revocation(leases)
+            return None
+        except interface.StoreUnavailable as error:
+            if error.definite:
                 self._queue_lease_revocation(leases)
-            if isinstance(error, LeaseExpired):
-                return None
             raise
         if not outcome.done and not outcome.is_repeated:
             self._queue_lease_revocation(leases)
@@ -336,27 +348,31 @@ class CatalogueRegistrar:
     async def _renew_ttl_leases(self, node: str, checks: Sequence[CheckDefinition]) -> None:
         """Renews the leases of the TTL checks of an instance that registers again, as Consul does."""
         keys = (Key(KeyKind.BEAT, node, check.id) for check in checks if check.kind is CheckKind.TTL)
-        leases = [held.lease for key in keys if (held := self.copy.get_stored(key)) is not None]
-        if leases and not all(await asyncio.gather(*map(self.store.renew_lease, leases))):
+        heartbeats = map(self.copy.get_stored, keys)
+        leases = [heartbeat.lease for heartbeat in heartbeats if heartbeat is not None]
+        if not leases:
+            return
+        renewed = await asyncio.gather(*map(self.store.renew_lease, leases))
+        if not all(renewed):
             await self.store.catch_up()
 
     def _renewable_lease(self, beat: interface.TtlHeartbeat) -> int:
         """Returns the lease to renew if the heartbeat changes nothing else, or 0 if a write is needed."""
         check = self.copy.check(beat.node, beat.check_id)
-        held = self.copy.get_stored(Key(KeyKind.BEAT, beat.node, beat.check_id))
-        if check is None or held is None or not isinstance(held.value, HeartbeatRecord):
+        heartbeat = self.copy.get_stored(Key(KeyKind.BEAT, beat.node, beat.check_id))
+        if check is None or heartbeat is None or not isinstance(heartbeat.value, HeartbeatRecord):
             return 0
         definition = check.definition
-        if definition.kind is not CheckKind.TTL or held.value.ttl_s != write_plans.lease_ttl_s(definition):
+        if definition.kind is not CheckKind.TTL or heartbeat.value.ttl_s != write_plans.lease_ttl_s(definition):
             return 0
         state = next_check_state(definition, check.state, beat.health, beat.output, self._now_ms())
-        return held.lease if state == check.state else 0
+        return heartbeat.lease if state == check.state else 0
 
     async def _write_heartbeat(self, beat: interface.TtlHeartbeat) -> interface.RegistryError | None:
         """Writes a heartbeat that changes the health, or whose check has no live lease. Raises StoreUnavailable."""
         output = truncate_output(beat.output)
         key = Key(KeyKind.BEAT, beat.node, beat.check_id)
-        over: set[int] = set()
+        expired_leases: set[int] = set()
         """Expired leases that the replica may still list."""
         for _ in range(ATTEMPTS_MAX):
             check = self.copy.check(beat.node, beat.check_id)
@@ -372,16 +388,17 @@ class CatalogueRegistrar:
             if state != check.state:
                 plan = write_plans.plan_check_state(beat.node, definition, state, check.index)
             ttl_s = write_plans.lease_ttl_s(definition)
-            held = self.copy.get_stored(key)
-            if held is None or held.value != HeartbeatRecord(ttl_s) or held.lease in over:
+            heartbeat = self.copy.get_stored(key)
+            if heartbeat is None or heartbeat.value != HeartbeatRecord(ttl_s) or heartbeat.lease in expired_leases:
                 plan.beats[key] = ttl_s
-                plan.freed += [held.lease] if held is not None else []
+                if heartbeat is not None:
+                    plan.freed.append(heartbeat.lease)
                 outcome = await self._commit(plan)
             else:
                 # The two are independent, and running them concurrently saves a round trip.
-                renewed, outcome = await asyncio.gather(self.store.renew_lease(held.lease), self._commit(plan))
+                renewed, outcome = await asyncio.gather(self.store.renew_lease(heartbeat.lease), self._commit(plan))
                 if not renewed:
-                    over.add(held.lease)
+                    expired_leases.add(heartbeat.lease)
                     continue
             if outcome is not None and outcome.done:
                 return None
@@ -395,17 +412,17 @@ class _NodeNotEmpty(Exception):
 
 async def _gather_limited(work: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
     """Runs all calls, CONCURRENT_WRITES_MAX at a time. No call starts after a failure or a cancellation."""
-    room = asyncio.Semaphore(CONCURRENT_WRITES_MAX)
-    failure = list[Exception]()
+    semaphore = asyncio.Semaphore(CONCURRENT_WRITES_MAX)
+    failures = list[Exception]()
 
-    async def run_one(begin: Callable[[], Awaitable[T]]) -> T:
-        async with room:
-            if failure:
-                raise failure[0]
+    async def run_one(call: Callable[[], Awaitable[T]]) -> T:
+        async with semaphore:
+            if failures:
+                raise failures[0]
             try:
-                return await begin()
+                return await call()
             except Exception as error:
-                failure.append(error)
+                failures.append(error)
                 raise
 
     return await asyncio.gather(*map(run_one, work))

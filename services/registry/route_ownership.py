@@ -9,7 +9,7 @@ content and which every release can read.
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from itertools import accumulate
@@ -43,13 +43,14 @@ def serialize_route_changes(caller: Caller, plan: WritePlan, catalogue: MemoryCa
         targets = _route_targets(instance.tags)
         if not targets:
             continue
-        held = _route_targets(_own_tags(instance, catalogue.services()))
+        existing_targets = _route_targets(_registered_tags(instance, catalogue.services()))
         is_checked = not caller.allows("write", None, _KIND)
         for target in targets:
-            marker = Key(KeyKind.SERVICE_TOMBSTONE, f"{TAG}{crc32(_overlap_group(target).encode()) % MARKERS_MAX}")
+            marker_number = crc32(_overlap_group(target).encode()) % MARKERS_MAX
+            marker = Key(KeyKind.SERVICE_TOMBSTONE, f"{TAG}{marker_number}")
             if is_checked:
                 add_revision_guard(plan, catalogue, marker)
-            if target not in held:
+            if target not in existing_targets:
                 plan.put(marker, TOMBSTONE)
 
 
@@ -63,61 +64,84 @@ def authorize_route_tags(
 
     `planned` collects the services and tags that the instances of one transaction add.
     """
-    own = {tag for tag in instance.tags if tag.startswith(TAG)}
-    if not own or caller.principal is None or caller.allows("write", None, _KIND):
+    route_tags = {tag for tag in instance.tags if tag.startswith(TAG)}
+    if not route_tags or caller.principal is None or caller.allows("write", None, _KIND):
         return
     registered = tags_by_service()
-    wanted = _route_targets(instance.tags)
-    held = _own_tags(instance, registered)
-    if added := own.difference(held):
+    new_targets = _route_targets(instance.tags)
+    existing_tags = _registered_tags(instance, registered)
+    if added := route_tags.difference(existing_tags):
         planned.update((fold_case(instance.service), tag) for tag in added)
         # Above the limit, the gateway would drop routes of other services, and a fallback would get their requests.
-        total = len(planned) + sum(tag.startswith(TAG) for tags in registered.values() for tag in tags)
-        if total > ROUTES_MAX:
+        registered_count = sum(tag.startswith(TAG) for tags in registered.values() for tag in tags)
+        if registered_count + len(planned) > ROUTES_MAX:
             caller.deny(f"write {_KIND} None")
             raise PermissionDenied(f"Permission denied: the gateway accepts at most {ROUTES_MAX} route tags")
-    for target in _route_targets(held):
-        wanted.pop(target, None)
-    if not wanted:
+    for target in _route_targets(existing_tags):
+        new_targets.pop(target, None)
+    if not new_targets:
         return
-    foreign = RouteIndex(
-        (target, fold_case(service))
-        for service, tags in registered.items()
-        if (targets := _route_targets(tags)) and not caller.allows("write", fold_case(service), _KIND)
-        for target in targets
-    )
+    foreign = RouteIndex(_foreign_routes(caller, registered))
     reserved = _ReservedNames(caller.principal.access)
-    for target, tag in wanted.items():
-        needed, reason = _required_name(reserved, target)
-        needs_all_services = needed is None and bool(reason)
-        if not needs_all_services and (owner := foreign.find_overlap(target)) is not None:
-            needed = owner
-            reason = "it overlaps a route of another service"
-        if reason and not caller.allows("write", needed, _KIND):
-            caller.deny(f"write {_KIND} {needed!r}")
+    for target, tag in new_targets.items():
+        required_service, reason = _required_name(reserved, target)
+        needs_all_services = required_service is None and bool(reason)
+        if not needs_all_services:
+            owner = foreign.find_overlap(target)
+            if owner is not None:
+                required_service = owner
+                reason = "it overlaps a route of another service"
+        if reason and not caller.allows("write", required_service, _KIND):
+            caller.deny(f"write {_KIND} {required_service!r}")
             raise PermissionDenied(f'Permission denied: the tag "{tag}" is rejected: {reason}')
 
 
-def _own_tags(instance: Instance, tags_by_service: Mapping[str, AbstractSet[str]]) -> Iterable[str]:
+def _foreign_routes(
+    caller: Caller, tags_by_service: Mapping[str, AbstractSet[str]]
+) -> Iterator[tuple[RouteTarget, str]]:
+    """Yields the target and the service of each route whose service the caller may not write."""
+    for service, tags in tags_by_service.items():
+        targets = _route_targets(tags)
+        if targets and not caller.allows("write", fold_case(service), _KIND):
+            for target in targets:
+                yield target, fold_case(service)
+
+
+def _registered_tags(instance: Instance, tags_by_service: Mapping[str, AbstractSet[str]]) -> Iterable[str]:
+    """Returns the tags that the instance's service already has in the catalogue."""
     service = fold_case(instance.service)
     return next((tags for name, tags in tags_by_service.items() if fold_case(name) == service), ())
 
 
 def _overlap_group(target: RouteTarget) -> str:
-    """Returns the last two labels of the host, or else the first path segment. Overlapping routes have the same."""
-    return ".".join(target.host.split(".")[-2:]) or f"/{target.prefix.lower().partition('/')[0]}"
+    """Returns the last two labels of the host, or else the first path segment. Overlapping routes share this group."""
+    domain = ".".join(target.host.split(".")[-2:])
+    if domain:
+        return domain
+    first_segment, _, _ = target.prefix.lower().partition("/")
+    return f"/{first_segment}"
 
 
 def _required_name(reserved: "_ReservedNames", target: RouteTarget) -> tuple[str | None, str]:
-    """Returns the service (None: all services) on which a free route needs `write`, and the reason, if it needs any."""
+    """Returns the service on which an unclaimed route requires `write`, and the reason.
+
+    The service is None if the route requires `write` on all services. The result is (None, "") if it requires nothing.
+    """
     host = target.host
-    if is_gateway_host(host) or (host.startswith("*.") and not host.endswith(".localhost")):
+    is_public_host = bool(host) and not host.endswith(".localhost")
+    is_public_wildcard = is_public_host and host.startswith("*.")
+    if is_gateway_host(host) or is_public_wildcard:
         return None, "this host requires 'service:write' on all services"
-    if host and not host.endswith(".localhost"):
+    if is_public_host:
         # It may be the public name of the gateway, under which it would precede the routes of all other services.
         name = host.partition(".")[0]
         return name, f"this host requires 'service:write' on \"{name}\""
-    name = fold_case(host.split(".")[-2] if host else target.prefix.partition("/")[0])
+    if host:
+        label_before_localhost = host.split(".")[-2]
+        name = fold_case(label_before_localhost)
+    else:
+        first_segment, _, _ = target.prefix.partition("/")
+        name = fold_case(first_segment)
     if name and name in reserved:
         return name, f"it is reserved for users with 'service:write' on \"{name}\""
     return None, ""
@@ -129,17 +153,18 @@ class _ReservedNames:
     def __init__(self, access: "AccessControl") -> None:
         directory = access.directory
         self._is_unknown = directory is None
-        holders = () if directory is None else (directory.users.values(), directory.roles.values())
-        ranges = sorted(
-            (grant.start, grant.end)
-            for each in holders
-            for holder in each
-            for grant in holder.grants
-            if not grant.deny
-            and grant.service in (access.service, ALL)
-            and grant.kind in ("", _KIND)
-            and not {"write", ALL}.isdisjoint(grant.actions)
-        )
+        """Whether the user directory is unavailable. All names then count as reserved."""
+        grants = []
+        if directory is not None:
+            grants += [grant for user in directory.users.values() for grant in user.grants]
+            grants += [grant for role in directory.roles.values() for grant in role.grants]
+        ranges = []
+        for grant in grants:
+            covers_services = grant.service in (access.service, ALL) and grant.kind in ("", _KIND)
+            covers_write = "write" in grant.actions or ALL in grant.actions
+            if covers_services and covers_write and not grant.deny:
+                ranges.append((grant.start, grant.end))
+        ranges.sort()
         self._starts = [start for start, _ in ranges]
         self._ends = list(accumulate((end for _, end in ranges), max))
         """The greatest end of the ranges up to each position."""

@@ -29,12 +29,13 @@ def with_instance_defaults(
 ) -> tuple[Instance, tuple[CheckDefinition, ...]]:
     """Returns the instance and its checks, with defaults for empty IDs, check names and the node name."""
     instance = msgspec.structs.replace(instance, id=instance.id or instance.service, node=instance.node or shared_node)
-    full = []
+    completed = []
     for number, check in enumerate(checks, 1):
-        check_id = check.id or f"service:{instance.id}" + (f":{number}" if number > 1 else "")
+        suffix = f":{number}" if number > 1 else ""
+        check_id = check.id or f"service:{instance.id}{suffix}"
         name = check.name or f"Service '{instance.service}' check"
-        full.append(msgspec.structs.replace(check, id=check_id, name=name, instance_id=instance.id))
-    return instance, tuple(full)
+        completed.append(msgspec.structs.replace(check, id=check_id, name=name, instance_id=instance.id))
+    return instance, tuple(completed)
 
 
 def validate_registration(instance: Instance, checks: Sequence[CheckDefinition]) -> None:
@@ -75,12 +76,14 @@ def _check_named_ports(instance: Instance) -> None:
         return
     if len(ports) > limits.NAMED_PORTS_MAX:
         raise InvalidRequest(f"ports: there are {len(ports)}, and the limit is {limits.NAMED_PORTS_MAX}")
-    for each in ports:
-        validate_id("ports.name", each.name)
-        _check_number("ports.port", each.port, 1, limits.PORT_MAX)
-    if len({each.name for each in ports}) < len(ports) or len({each.port for each in ports}) < len(ports):
+    for port in ports:
+        validate_id("ports.name", port.name)
+        _check_number("ports.port", port.port, 1, limits.PORT_MAX)
+    names = {port.name for port in ports}
+    numbers = {port.port for port in ports}
+    if len(names) < len(ports) or len(numbers) < len(ports):
         raise InvalidRequest("ports: names and numbers must be unique")
-    defaults = [each.port for each in ports if each.is_default]
+    defaults = [port.port for port in ports if port.is_default]
     if len(defaults) != 1:
         raise InvalidRequest("ports: exactly one port must be the default")
     if defaults[0] != instance.port:
@@ -192,11 +195,11 @@ def _check_target(check: CheckDefinition, field: str) -> None:
             raise InvalidRequest(f"{name}: not a URL of http or https ({_quote_truncated(check.target)})")
         _check_http_request(check, field)
         return
-    match = _HOST_PORT.fullmatch if check.kind is CheckKind.TCP else _GRPC_TARGET.fullmatch
-    found = match(check.target)
-    if found is None:
+    pattern = _HOST_PORT if check.kind is CheckKind.TCP else _GRPC_TARGET
+    match = pattern.fullmatch(check.target)
+    if match is None:
         raise InvalidRequest(f"{name}: not host:port ({_quote_truncated(check.target)})")
-    _check_number(f"{name}: the port", int(found["port"]), 1, limits.PORT_MAX)
+    _check_number(f"{name}: the port", int(match["port"]), 1, limits.PORT_MAX)
 
 
 def _check_http_request(check: CheckDefinition, field: str) -> None:

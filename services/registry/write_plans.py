@@ -89,32 +89,36 @@ def plan_registration(
     take_over: bool,
     now_ms: int,
 ) -> WritePlan:
-    """Plans to create or update an instance and its checks. Raises AlreadyExists, and Invalid for an unknown node."""
+    """Plans to create or update an instance and its checks.
+
+    Raises AlreadyExists, and InvalidRequest for an unknown node.
+    """
     plan = WritePlan()
-    instance = msgspec.structs.replace(instance, node=_add_node_writes(plan, catalogue, instance.node, node))
-    place = Key(KeyKind.INSTANCE, instance.node, instance.id)
-    add_revision_guard(plan, catalogue, place)
-    before = catalogue.get_record(place, Instance)
+    node_name = _add_node_writes(plan, catalogue, instance.node, node)
+    instance = msgspec.structs.replace(instance, node=node_name)
+    instance_key = Key(KeyKind.INSTANCE, instance.node, instance.id)
+    add_revision_guard(plan, catalogue, instance_key)
+    before = catalogue.get_record(instance_key, Instance)
     changed = before != instance
     service = instance.service if before is None else before.service
     is_moved = fold_case(service) != fold_case(instance.service)
     if is_moved and not take_over:
         raise AlreadyExists(f"id: {instance.id!r} on node {instance.node!r} is an instance of {service!r}")
-    puts = WritePlan()
+    check_plan = WritePlan()
     for definition in checks:
         changed |= _add_check_writes(
-            puts, catalogue, instance.node, definition, None, take_over=take_over, now_ms=now_ms
+            check_plan, catalogue, instance.node, definition, None, take_over=take_over, now_ms=now_ms
         )
     if not keep_other_checks:
-        named = {fold_case(definition.id) for definition in checks}
+        requested_ids = {fold_case(definition.id) for definition in checks}
         for key in catalogue.get_health_check_keys(instance.node, instance.id):
-            if key.id not in named:
+            if key.id not in requested_ids:
                 changed = True
-                _plan_check_removal(puts, catalogue, key)
+                _plan_check_removal(check_plan, catalogue, key)
     if changed:
         # Write the instance first, so that watchers see it before its checks.
-        plan.put(place, instance)
-    _merge_plan(plan, puts)
+        plan.put(instance_key, instance)
+    _merge_plan(plan, check_plan)
     if is_moved:
         plan.put(Key(KeyKind.SERVICE_TOMBSTONE, service), TOMBSTONE)
     return plan
@@ -122,15 +126,15 @@ def plan_registration(
 
 def plan_instance_removal(catalogue: MemoryCatalogue, node: str, instance_id: str) -> WritePlan:
     """Returns the write plan that removes an instance and its checks. Raises NotFound."""
-    place = Key(KeyKind.INSTANCE, node, instance_id)
-    stored = catalogue.get_stored(place)
+    instance_key = Key(KeyKind.INSTANCE, node, instance_id)
+    stored = catalogue.get_stored(instance_key)
     if stored is None:
         raise NotFound(f"there is no instance {instance_id!r} on node {node!r}")
     plan = WritePlan()
-    add_revision_guard(plan, catalogue, place)
+    add_revision_guard(plan, catalogue, instance_key)
     for key in catalogue.get_health_check_keys(node, instance_id):
         _plan_check_removal(plan, catalogue, key)
-    plan.remove(place)
+    plan.remove(instance_key)
     if isinstance(stored.value, Instance):
         plan.put(Key(KeyKind.SERVICE_TOMBSTONE, stored.value.service), TOMBSTONE)
     plan.put(Key(KeyKind.NODE_TOMBSTONE, node), TOMBSTONE)
@@ -146,14 +150,14 @@ def plan_node_upsert(catalogue: MemoryCatalogue, node: RegistryNode) -> WritePla
 
 def plan_node_removal(catalogue: MemoryCatalogue, name: str) -> WritePlan:
     """Plans to remove a node that has no instances. Raises NotFound."""
-    place = Key(KeyKind.NODE, name)
-    if catalogue.get_stored(place) is None:
+    node_key = Key(KeyKind.NODE, name)
+    if catalogue.get_stored(node_key) is None:
         raise NotFound(f"there is no node {name!r}")
     plan = WritePlan(empty_nodes=[name])
-    add_revision_guard(plan, catalogue, place)
+    add_revision_guard(plan, catalogue, node_key)
     for key in catalogue.get_health_check_keys(name, ""):
         _plan_check_removal(plan, catalogue, key)
-    plan.remove(place)
+    plan.remove(node_key)
     plan.put(Key(KeyKind.NODE_TOMBSTONE, name), TOMBSTONE)
     return plan
 
@@ -161,14 +165,18 @@ def plan_node_removal(catalogue: MemoryCatalogue, name: str) -> WritePlan:
 def plan_check_upsert(
     catalogue: MemoryCatalogue, node: str, definition: CheckDefinition, state: CheckState | None, *, now_ms: int
 ) -> WritePlan:
-    """Plans to create or update a check. Raises NotFound if its owner is missing, Exists if another has the id."""
+    """Plans to create or update a check.
+
+    Raises NotFound if its owner is missing, and AlreadyExists if another owner has a check with this ID.
+    """
     plan = WritePlan()
     owner, value = _require_node_or_instance(catalogue, node, definition.instance_id)
     add_revision_guard(plan, catalogue, owner)
-    puts = WritePlan()
-    if _add_check_writes(puts, catalogue, node, definition, state, take_over=False, now_ms=now_ms):
+    check_plan = WritePlan()
+    changed = _add_check_writes(check_plan, catalogue, node, definition, state, take_over=False, now_ms=now_ms)
+    if changed:
         plan.put(owner, value)
-    _merge_plan(plan, puts)
+    _merge_plan(plan, check_plan)
     return plan
 
 
@@ -218,12 +226,12 @@ def _add_node_writes(plan: WritePlan, catalogue: MemoryCatalogue, name: str, nod
     """Adds a node's writes to the plan. Returns the node's name as it was first registered."""
     key = Key(KeyKind.NODE, name)
     add_revision_guard(plan, catalogue, key)
-    kept = catalogue.get_record(key, RegistryNode)
-    if kept is not None:
-        name = kept.name
+    existing = catalogue.get_record(key, RegistryNode)
+    if existing is not None:
+        name = existing.name
     if node is not None:
         node = msgspec.structs.replace(node, name=name)
-        if node != kept:
+        if node != existing:
             plan.put(key, node)
     elif catalogue.get_stored(key) is None:
         raise InvalidRequest(f"node: {name!r} is not known; its address is needed")
@@ -251,13 +259,15 @@ def _add_check_writes(
 ) -> bool:
     """Adds a check's writes to the plan. Returns whether the check is new or its definition has changed."""
     key = Key(KeyKind.CHECK, node, definition.id)
-    if (size := len(msgspec.json.encode(definition))) > CHECK_DEFINITION_BYTES_MAX:
+    size = len(msgspec.json.encode(definition))
+    if size > CHECK_DEFINITION_BYTES_MAX:
         raise InvalidRequest(f"the check {definition.id!r} takes {size} bytes; at most {CHECK_DEFINITION_BYTES_MAX}")
     before = catalogue.get_record(key, CheckRecord)
     if before is not None and fold_case(before.definition.instance_id) != fold_case(definition.instance_id):
         if not take_over:
-            whose = before.definition.instance_id or "the node itself"
-            raise AlreadyExists(f"check id: {definition.id!r} on node {node!r} belongs to {whose!r}")
+            owner_name = before.definition.instance_id or "the node itself"
+            raise AlreadyExists(f"check id: {definition.id!r} on node {node!r} belongs to {owner_name!r}")
+        # The previous owner loses the check, so it is rewritten too.
         with contextlib.suppress(NotFound):
             owner, value = _require_node_or_instance(catalogue, node, before.definition.instance_id)
             add_revision_guard(plan, catalogue, owner)
@@ -270,7 +280,9 @@ def _add_check_writes(
         state = _state_after_reregistration(definition, before.state, now_ms)
     else:
         state = initial_check_state(definition, now_ms)
-    if before is None or before.definition != definition or before.state != state:
+    is_redefined = before is None or before.definition != definition
+    has_new_state = before is not None and before.state != state
+    if is_redefined or has_new_state:
         add_revision_guard(plan, catalogue, key)
         plan.put(key, _check_record(definition, state))
     beat = Key(KeyKind.BEAT, node, definition.id)
@@ -280,7 +292,7 @@ def _add_check_writes(
             plan.beats[beat] = lease_ttl_s(definition)
     elif catalogue.get_stored(beat) is not None:
         _plan_heartbeat_removal(plan, catalogue, beat)
-    return before is None or before.definition != definition
+    return is_redefined
 
 
 def _state_after_reregistration(definition: CheckDefinition, state: CheckState, now_ms: int) -> CheckState:
@@ -314,9 +326,9 @@ def _plan_heartbeat_removal(plan: WritePlan, catalogue: MemoryCatalogue, key: Ke
     # Without the guard, a lease unknown to this replica would survive, and heartbeats that renew it would succeed.
     add_revision_guard(plan, catalogue, key)
     plan.remove(key)
-    held = catalogue.get_stored(key)
-    if held is not None and held.lease:
-        plan.freed.append(held.lease)
+    stored = catalogue.get_stored(key)
+    if stored is not None and stored.lease:
+        plan.freed.append(stored.lease)
 
 
 def _merge_plan(plan: WritePlan, other: WritePlan) -> None:

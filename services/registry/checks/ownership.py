@@ -12,6 +12,9 @@ from xxhash import xxh3_64_intdigest
 
 from services.registry.domain import fold_case
 
+_NO_OWNER = (-1, "")
+"""The score and owner of a check while there is no registry process. Any real score is higher."""
+
 
 class OwnershipChanges(NamedTuple):
     """The health checks whose ownership this process has gained or lost."""
@@ -37,66 +40,75 @@ class CheckOwnership:
     def __init__(self, name: str) -> None:
         self._name = name
         self._seeds: dict[str, int] = {}
+        """The hash seed of each live process, by name."""
         self._owners: dict[str, tuple[int, str]] = {}
-        """The hash score and owning process of each check, or (-1, "") if there is no registry process."""
-        self._own: dict[str, None] = {}
+        """The hash score and owning process of each check, or _NO_OWNER."""
+        self._owned_keys: dict[str, None] = {}
+        """The keys of the checks that this process owns, as an ordered set."""
 
     def __len__(self) -> int:
-        return len(self._own)
+        return len(self._owned_keys)
 
     def __contains__(self, key: str) -> bool:
-        return key in self._own
+        return key in self._owned_keys
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._own)
+        return iter(self._owned_keys)
 
     def all_keys(self) -> list[str]:
         return list(self._owners)
 
     def owner(self, key: str) -> str:
         """Returns the registry process that runs a check, or "" if the check is unknown or no process is available."""
-        return self._owners.get(key, (-1, ""))[1]
+        _, owner = self._owners.get(key, _NO_OWNER)
+        return owner
 
     def add(self, key: str) -> bool:
         """Adds a check if it is new. Returns whether this process owns it. O(processes)."""
         if key not in self._owners:
             self._assign_owner(key)
-        return key in self._own
+        return key in self._owned_keys
 
     def discard(self, key: str) -> bool:
         """Removes a check. Returns whether this process owned it."""
         self._owners.pop(key, None)
-        return self._own.pop(key, 1) is None
+        was_owned = key in self._owned_keys
+        self._owned_keys.pop(key, None)
+        return was_owned
 
     def set_processes(self, processes: Sequence[str]) -> OwnershipChanges:
         """Sets the live processes and returns the checks that this one gained and lost. O(checks) per new process."""
         seeds = {name: xxh3_64_intdigest(name.encode()) for name in processes}
-        came = [name for name in seeds if name not in self._seeds]
-        went = {name for name in self._seeds if name not in seeds}
-        if not came and not went:
+        joined = [name for name in seeds if name not in self._seeds]
+        departed = {name for name in self._seeds if name not in seeds}
+        if not joined and not departed:
             return OwnershipChanges([], [])
-        before = dict(self._own)
+        owned_before = dict(self._owned_keys)
         self._seeds = seeds
-        for key, held in list(self._owners.items()):
-            if held[1] in went:
+        for key, current in list(self._owners.items()):
+            _, owner = current
+            if owner in departed:
                 self._assign_owner(key)
                 continue
+            # The owner already has the highest score of the earlier processes, so only a new one can win.
             raw = key.encode()
-            best = max([held, *((xxh3_64_intdigest(raw, seeds[name]), name) for name in came)])
-            if best is not held:
-                self._set_owner(key, best)
-        return OwnershipChanges(
-            [key for key in self._own if key not in before], [key for key in before if key not in self._own]
-        )
+            candidates = ((xxh3_64_intdigest(raw, seeds[name]), name) for name in joined)
+            winner = max([current, *candidates])
+            if winner is not current:
+                self._set_owner(key, winner)
+        gained = [key for key in self._owned_keys if key not in owned_before]
+        lost = [key for key in owned_before if key not in self._owned_keys]
+        return OwnershipChanges(gained, lost)
 
     def _assign_owner(self, key: str) -> None:
         raw = key.encode()
-        marks = ((xxh3_64_intdigest(raw, seed), name) for name, seed in self._seeds.items())
-        self._set_owner(key, max(marks, default=(-1, "")))
+        candidates = ((xxh3_64_intdigest(raw, seed), name) for name, seed in self._seeds.items())
+        self._set_owner(key, max(candidates, default=_NO_OWNER))
 
-    def _set_owner(self, key: str, mark: tuple[int, str]) -> None:
-        self._owners[key] = mark
-        if mark[1] == self._name:
-            self._own[key] = None
+    def _set_owner(self, key: str, winner: tuple[int, str]) -> None:
+        self._owners[key] = winner
+        _, owner = winner
+        if owner == self._name:
+            self._owned_keys[key] = None
         else:
-            self._own.pop(key, None)
+            self._owned_keys.pop(key, None)

@@ -47,10 +47,11 @@ class FailureWindow:
     """Tracks which failing checks were allowed to become critical in a time window. Times are in seconds."""
 
     def __init__(self, allowance: FailureBudget) -> None:
-        self._allowance = allowance
+        self._budget = allowance
         self._accepted: dict[str, float] = {}
         """The time at which each failing check was allowed to become critical, by check key, oldest first."""
         self._suppressed: dict[str, float] = {}
+        """The time since which each failing check has been suppressed, by check key, oldest first."""
 
     @property
     def suppressed_count(self) -> int:
@@ -76,12 +77,13 @@ class FailureWindow:
         if key in self._accepted:
             return True
         since_s = self._suppressed.get(key)
-        if since_s is not None and now_s - since_s >= self._allowance.window_s:
+        if since_s is not None and now_s - since_s >= self._budget.window_s:
             del self._suppressed[key]
             return True
-        if self._remaining_budget(healthy) <= 0 or (
-            since_s is None and self._suppressed and self._remaining_budget(healthy) <= len(self._suppressed)
-        ):
+        remaining = self._remaining_budget(healthy)
+        # Checks that are already suppressed have priority over a new failure.
+        reserved = len(self._suppressed) if since_s is None else 0
+        if remaining <= reserved:
             self._suppressed.setdefault(key, now_s)
             return False
         self._suppressed.pop(key, None)
@@ -100,20 +102,24 @@ class FailureWindow:
     def checks_to_unsuppress(self, healthy: int, now_s: float, limit: int) -> list[str]:
         """Returns up to `limit` checks whose failure was suppressed and that may now become critical, oldest first."""
         self._expire_accepted_failures(now_s)
-        room = max(0, self._remaining_budget(healthy))
+        remaining = max(0, self._remaining_budget(healthy))
         ready: list[str] = []
-        for number, (key, since_s) in enumerate(self._suppressed.items()):
-            if len(ready) >= limit or (number >= room and now_s - since_s < self._allowance.window_s):
+        for position, (key, since_s) in enumerate(self._suppressed.items()):
+            if len(ready) >= limit:
+                break
+            is_within_window = now_s - since_s < self._budget.window_s
+            if position >= remaining and is_within_window:
                 break
             ready.append(key)
         return ready
 
     def _remaining_budget(self, healthy: int) -> int:
-        return self._allowance.allowed_failure_count(healthy + len(self._accepted)) - len(self._accepted)
+        accepted_count = len(self._accepted)
+        return self._budget.allowed_failure_count(healthy + accepted_count) - accepted_count
 
     def _expire_accepted_failures(self, now_s: float) -> None:
         # Times are monotonic, so the oldest entries come first.
-        limit_s = now_s - self._allowance.window_s
+        limit_s = now_s - self._budget.window_s
         while self._accepted:
             key = next(iter(self._accepted))
             if self._accepted[key] > limit_s:
@@ -125,8 +131,9 @@ class _CheckPopulation:
     """Health checks that share a failure budget. An accepted failure counts even before it is stored in kv."""
 
     def __init__(self, allowance: FailureBudget) -> None:
-        self.account = FailureWindow(allowance)
+        self.window = FailureWindow(allowance)
         self._is_stored_critical: dict[str, bool] = {}
+        """Whether each check of this population is critical in kv, by check key."""
         self._failing: dict[str, None] = {}
         """The checks that are critical, including those whose failure is allowed but not yet stored."""
 
@@ -140,34 +147,32 @@ class _CheckPopulation:
     def record_state(self, key: str, *, critical: bool) -> None:
         self._is_stored_critical[key] = critical
         if critical:
-            self.account.stop_suppressing(key)
+            self.window.stop_suppressing(key)
         self._update_failing(key)
 
     def remove(self, key: str) -> None:
         self._is_stored_critical.pop(key, None)
         self._failing.pop(key, None)
-        self.account.record_recovery(key)
+        self.window.record_recovery(key)
 
     def record_recovery(self, key: str) -> None:
-        self.account.record_recovery(key)
+        self.window.record_recovery(key)
         self._update_failing(key)
 
     def try_admit_critical(self, key: str, now_s: float) -> bool:
-        believed = self.account.may_become_critical(key, self.healthy_count, now_s)
+        is_accepted = self.window.may_become_critical(key, self.healthy_count, now_s)
         self._update_failing(key)
-        return believed
+        return is_accepted
 
     def checks_to_unsuppress(self, now_s: float) -> list[str]:
-        return (
-            self.account.checks_to_unsuppress(self.healthy_count, now_s, RELEASE_BATCH_MAX)
-            if self.account.suppressed_count
-            else []
-        )
+        if not self.window.suppressed_count:
+            return []
+        return self.window.checks_to_unsuppress(self.healthy_count, now_s, RELEASE_BATCH_MAX)
 
     def _update_failing(self, key: str) -> None:
-        if self._is_stored_critical.get(key, False) or (
-            key in self._is_stored_critical and self.account.is_failure_accepted(key)
-        ):
+        if key not in self._is_stored_critical:
+            self._failing.pop(key, None)
+        elif self._is_stored_critical[key] or self.window.is_failure_accepted(key):
             self._failing[key] = None
         else:
             self._failing.pop(key, None)
@@ -183,12 +188,13 @@ class MassFailureGuard:
         self._nodes = _CheckPopulation(nodes)
         """The node health checks of all members, whichever process runs them."""
         self._own_nodes: dict[str, None] = {}
+        """The keys of the node health checks that this process owns."""
 
     @property
     def suppressed_count(self) -> int:
         """The number of this process's failing checks that are currently kept from becoming critical."""
-        nodes = sum(key in self._own_nodes for key in self._nodes.account.suppressed_keys())
-        return self._checks.account.suppressed_count + nodes
+        nodes = sum(key in self._own_nodes for key in self._nodes.window.suppressed_keys())
+        return self._checks.window.suppressed_count + nodes
 
     def record_check_state(self, key: str, *, critical: bool) -> None:
         self._checks.record_state(key, critical=critical)
@@ -208,16 +214,19 @@ class MassFailureGuard:
         self._own_nodes.pop(key, None)
 
     def record_recovery(self, key: str) -> None:
-        (self._nodes if key in self._nodes else self._checks).record_recovery(key)
+        population = self._nodes if key in self._nodes else self._checks
+        population.record_recovery(key)
 
     def may_become_critical(self, key: str, now_s: float) -> bool:
         """Returns whether a failing check may become critical now. If not, it is recorded as suppressed."""
         population = self._nodes if key in self._nodes else self._checks
-        held_before = population.account.is_suppressed(key)
-        believed = population.try_admit_critical(key, now_s)
-        if not believed and not held_before and (population is self._checks or key in self._own_nodes):
+        was_suppressed = population.window.is_suppressed(key)
+        is_accepted = population.try_admit_critical(key, now_s)
+        is_newly_suppressed = not is_accepted and not was_suppressed
+        is_owned = population is self._checks or key in self._own_nodes
+        if is_newly_suppressed and is_owned:
             self._counters.held_back += 1
-        return believed
+        return is_accepted
 
     def checks_to_unsuppress(self, now_s: float) -> list[str]:
         """Returns this process's failing checks that were kept from becoming critical but may do so now or soon."""

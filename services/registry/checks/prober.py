@@ -34,17 +34,17 @@ class ProbeSchedule:
     """The next probe time of each check, by key. All times are seconds on the same clock. Operations are O(log n)."""
 
     def __init__(self) -> None:
-        self._plans: dict[str, _ScheduleEntry] = {}
+        self._entries: dict[str, _ScheduleEntry] = {}
         self._heap: DeadlineHeap[str] = DeadlineHeap()
 
     def add(self, key: str, interval_s: float, first_s: float) -> None:
         """Schedules a probe at `first_s` and every `interval_s` after it, replacing any earlier schedule."""
         assert interval_s > 0
-        self._plans[key] = _ScheduleEntry(interval_s, first_s)
+        self._entries[key] = _ScheduleEntry(interval_s, first_s)
         self._heap.set(key, first_s)
 
     def remove(self, key: str) -> None:
-        self._plans.pop(key, None)
+        self._entries.pop(key, None)
         self._heap.remove(key)
 
     def next_due_s(self) -> float | None:
@@ -56,24 +56,24 @@ class ProbeSchedule:
         return self._heap.pop_due(now_s, limit)
 
     def lateness_s(self, key: str, now_s: float) -> float:
-        plan = self._plans.get(key)
-        return 0.0 if plan is None else max(0.0, now_s - plan.due_s)
+        entry = self._entries.get(key)
+        return 0.0 if entry is None else max(0.0, now_s - entry.due_s)
 
     def schedule_next(self, key: str, now_s: float) -> int:
         """Schedules a check's next probe, and returns the number of intervals missed because the last probe was late or
         slow. Ignores a key that was removed or rescheduled in the meantime.
         """
-        plan = self._plans.get(key)
+        entry = self._entries.get(key)
         missed = 0
-        if plan is None or key in self._heap:
+        if entry is None or key in self._heap:
             return missed
-        due_s = plan.due_s + plan.interval_s
+        due_s = entry.due_s + entry.interval_s
         if due_s <= now_s:
-            missed = int((now_s - due_s) // plan.interval_s) + 1
-            due_s += missed * plan.interval_s
+            missed = int((now_s - due_s) // entry.interval_s) + 1
+            due_s += missed * entry.interval_s
             if due_s <= now_s:  # the sum was rounded down
-                due_s += plan.interval_s
-        plan.due_s = due_s
+                due_s += entry.interval_s
+        entry.due_s = due_s
         self._heap.set(key, due_s)
         return missed
 
@@ -89,7 +89,7 @@ class Prober:
     probes_max: int
     _schedule: ProbeSchedule = field(default_factory=ProbeSchedule, init=False)
     _definitions: dict[str, CheckDefinition] = field(default_factory=dict, init=False)
-    _under_way: dict[str, asyncio.Task[None]] = field(default_factory=dict, init=False)
+    _running: dict[str, asyncio.Task[None]] = field(default_factory=dict, init=False)
     _wake: asyncio.Event = field(default_factory=asyncio.Event, init=False)
 
     def add(self, key: str, definition: CheckDefinition, first_within_s: float) -> None:
@@ -104,7 +104,7 @@ class Prober:
         """Stops probing a check, and cancels its running probe."""
         if self._definitions.pop(key, None) is not None:
             self._schedule.remove(key)
-            task = self._under_way.pop(key, None)
+            task = self._running.pop(key, None)
             if task is not None:
                 task.cancel()
 
@@ -112,14 +112,14 @@ class Prober:
         loop = asyncio.get_running_loop()
         async with TaskScope("probes") as scope:
             while True:
-                free = self.probes_max - len(self._under_way)
-                if free > 0:
+                free_slots = self.probes_max - len(self._running)
+                if free_slots > 0:
                     now_s = loop.time()
-                    for key in self._schedule.pop_due(now_s, free):
+                    for key in self._schedule.pop_due(now_s, free_slots):
                         self.counters.lateness.add(self._schedule.lateness_s(key, now_s))
-                        self._under_way[key] = scope.spawn(self._probe(key), name="probe")
+                        self._running[key] = scope.spawn(self._probe(key), name="probe")
                 # At the concurrency limit, the next finished probe wakes the loop.
-                due_s = self._schedule.next_due_s() if len(self._under_way) < self.probes_max else None
+                due_s = self._schedule.next_due_s() if len(self._running) < self.probes_max else None
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(due_s):
                         await self._wake.wait()
@@ -140,11 +140,12 @@ class Prober:
                 self.counters.probe_faults += 1
                 result = CheckResult(Health.CRITICAL, "the probe failed with an internal error of the registry")
         finally:
-            mine = self._under_way.get(key) is asyncio.current_task()
-            if mine:
-                del self._under_way[key]
+            # `remove` and `add` discard a running probe, whose result is then ignored.
+            is_current = self._running.get(key) is asyncio.current_task()
+            if is_current:
+                del self._running[key]
                 self.counters.probes_skipped += self._schedule.schedule_next(key, loop.time())
             self._wake.set()
-        if mine:
+        if is_current:
             self.counters.record_probe(definition.kind, result.health, loop.time() - began_s)
             self.on_result(key, result)

@@ -94,11 +94,13 @@ def next_check_state(
     penalty = damping.decayed_penalty(state, now_ms) if is_damped else 0.0
     if health is Health.CRITICAL:
         if state.health is Health.CRITICAL and not state.held:
-            return (
-                replace(state, output=truncate_output(output)) if output and state.output in ("", NO_RESULT) else state
-            )
+            has_no_output = state.output in ("", NO_RESULT)
+            if output and has_no_output:
+                return replace(state, output=truncate_output(output))
+            return state
         penalty = min(penalty + 1.0, damping.penalty_max) if is_damped else 0.0
         return CheckState(health, truncate_output(output), now_ms, critical_since_ms=now_ms, penalty=penalty)
+    # The result is passing or warning. A hold continues, nothing changes, a hold begins, or the result applies.
     if state.held and is_damped:
         if penalty > damping.reuse:
             return state

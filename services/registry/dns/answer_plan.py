@@ -51,31 +51,32 @@ class AnswerRecord:
 class LazyAnswerRecords(Sequence[AnswerRecord]):
     """A sequence of DNS answer records that are built on access, because a response uses only a few of them."""
 
-    __slots__ = ("_made", "_make", "weights")
+    __slots__ = ("_build", "_records", "weights")
 
     def __init__(self, weights: Mapping[K, int], make: Callable[[K, int], AnswerRecord]) -> None:
         """Creates a sequence whose records `make(key, weight)` builds on demand from the items of `weights`."""
         keys = list(weights)
         self.weights: Sequence[int] = list(weights.values())
-        self._make: Callable[[int], AnswerRecord] = lambda place: make(keys[place], self.weights[place])
-        self._made: list[AnswerRecord | None] = [None] * len(keys)
+        self._build: Callable[[int], AnswerRecord] = lambda index: make(keys[index], self.weights[index])
+        self._records: list[AnswerRecord | None] = [None] * len(keys)
+        """The records, with None for each one that has not been built yet."""
 
     def __len__(self) -> int:
-        return len(self._made)
+        return len(self._records)
 
     @overload
-    def __getitem__(self, place: int) -> AnswerRecord: ...
+    def __getitem__(self, index: int) -> AnswerRecord: ...
 
     @overload
-    def __getitem__(self, place: slice) -> list[AnswerRecord]: ...
+    def __getitem__(self, index: slice) -> list[AnswerRecord]: ...
 
-    def __getitem__(self, place: int | slice) -> AnswerRecord | list[AnswerRecord]:
-        if isinstance(place, slice):
-            return [self[one] for one in range(*place.indices(len(self)))]
-        choice = self._made[place]
-        if choice is None:
-            choice = self._made[place] = self._make(place)
-        return choice
+    def __getitem__(self, index: int | slice) -> AnswerRecord | list[AnswerRecord]:
+        if isinstance(index, slice):
+            return [self[position] for position in range(*index.indices(len(self)))]
+        record = self._records[index]
+        if record is None:
+            record = self._records[index] = self._build(index)
+        return record
 
 
 Dependencies = tuple[tuple[WatchTopic, int], ...]
@@ -117,7 +118,9 @@ def weight_of(endpoint: Endpoint) -> int:
     """Returns an instance's weight for its current health."""
     weights = endpoint.instance.weights
     weight = weights.passing if endpoint.health is Health.PASSING else weights.warning
-    return weight if 0 <= weight <= WEIGHT_MAX else min(max(weight, 0), WEIGHT_MAX)
+    if 0 <= weight <= WEIGHT_MAX:  # The usual case needs no calls.
+        return weight
+    return min(max(weight, 0), WEIGHT_MAX)
 
 
 def address_records(endpoints: Iterable[Endpoint], size: int, ttl_s: int) -> LazyAnswerRecords:
@@ -127,12 +130,12 @@ def address_records(endpoints: Iterable[Endpoint], size: int, ttl_s: int) -> Laz
         packed = parse_ip(endpoint.instance.address or endpoint.node.address)
         if packed is not None and len(packed) == size:
             weights[packed] = weights.get(packed, 0) + weight_of(endpoint)
-    return LazyAnswerRecords(
-        weights,
-        lambda packed, weight: AnswerRecord(
-            QUESTION_POINTER + wire.address_record(packed, ttl_s), min(weight, WEIGHT_MAX)
-        ),
-    )
+
+    def build_record(packed: bytes, weight: int) -> AnswerRecord:
+        record = QUESTION_POINTER + wire.address_record(packed, ttl_s)
+        return AnswerRecord(record, min(weight, WEIGHT_MAX))
+
+    return LazyAnswerRecords(weights, build_record)
 
 
 def host_name_weights(endpoints: Iterable[Endpoint]) -> dict[bytes, int]:
@@ -140,18 +143,24 @@ def host_name_weights(endpoints: Iterable[Endpoint]) -> dict[bytes, int]:
     weights: dict[bytes, int] = {}
     for endpoint in endpoints:
         address = endpoint.instance.address or endpoint.node.address
-        if parse_ip(address) is None and (host := parse_host(address)) is not None:
+        if parse_ip(address) is not None:
+            continue
+        host = parse_host(address)
+        if host is not None:
             weights[host] = weights.get(host, 0) + weight_of(endpoint)
     return weights
 
 
 SrvInputs: TypeAlias = tuple[str, str, str, int, int]
-"""The inputs of an SRV record: the instance's own address or else its node's name and address, then port and weight."""
+"""The inputs of an SRV record: (instance address, node name, node address, port, weight).
+
+The node's fields are empty if the instance has its own address.
+"""
 
 
 def srv_records(endpoints: Iterable[Endpoint], suffixes: NameSuffixes, ttl_s: int) -> LazyAnswerRecords:
     """Returns an SRV record for each address and port, with an additional record for the address."""
-    places: dict[SrvInputs, int] = {}
+    weights: dict[SrvInputs, int] = {}
     for endpoint in endpoints:
         instance = endpoint.instance
         node = endpoint.node
@@ -159,35 +168,36 @@ def srv_records(endpoints: Iterable[Endpoint], suffixes: NameSuffixes, ttl_s: in
         if instance.address:
             if parse_ip(instance.address) is None and parse_host(instance.address) is None:
                 continue
-            place = (instance.address, "", "", instance.port, weight)
+            inputs = (instance.address, "", "", instance.port, weight)
         else:
-            if parse_ip(node.address) is None and (
-                parse_host(node.address) is None or node_name(node.name, suffixes.node) is None
-            ):
-                continue
-            place = ("", node.name, node.address, instance.port, weight)
+            if parse_ip(node.address) is None:
+                # Without an IP address, both the host name and the node's DNS name must be valid.
+                if parse_host(node.address) is None:
+                    continue
+                if node_name(node.name, suffixes.node) is None:
+                    continue
+            inputs = ("", node.name, node.address, instance.port, weight)
         # Merge instances with identical records: an RRset has no duplicates (RFC 2181, section 5).
-        places[place] = weight
+        weights[inputs] = weight
 
-    def build_record(place: SrvInputs, weight: int) -> AnswerRecord:
-        target, packed = _srv_target(place, suffixes)
-        return AnswerRecord(
-            QUESTION_POINTER + wire.srv_record(PRIORITY, weight, place[3] & 0xFFFF, target, ttl_s),
-            weight,
-            len(QUESTION_POINTER) + SRV_TARGET_OFFSET,
-            additional=() if packed is None else (wire.address_record(packed, ttl_s),),
-        )
+    def build_record(inputs: SrvInputs, weight: int) -> AnswerRecord:
+        target, packed = _srv_target(inputs, suffixes)
+        _, _, _, port, _ = inputs
+        record = QUESTION_POINTER + wire.srv_record(PRIORITY, weight, port & 0xFFFF, target, ttl_s)
+        target_at = len(QUESTION_POINTER) + SRV_TARGET_OFFSET
+        additional = () if packed is None else (wire.address_record(packed, ttl_s),)
+        return AnswerRecord(record, weight, target_at, additional=additional)
 
-    return LazyAnswerRecords(places, build_record)
+    return LazyAnswerRecords(weights, build_record)
 
 
-def _srv_target(place: SrvInputs, suffixes: NameSuffixes) -> tuple[bytes, bytes | None]:
+def _srv_target(inputs: SrvInputs, suffixes: NameSuffixes) -> tuple[bytes, bytes | None]:
     """Returns the target of an SRV record, and its address if known.
 
     As in Consul, the target of an instance with its own address is the hex-encoded address name, or the host name if
     the address is one. Otherwise the target is the instance's node.
     """
-    address, node, node_address, _, _ = place
+    address, node, node_address, _, _ = inputs
     packed = parse_ip(address or node_address)
     if not address:
         name: bytes | None = node_name(node, suffixes.node)
@@ -197,7 +207,7 @@ def _srv_target(place: SrvInputs, suffixes: NameSuffixes) -> tuple[bytes, bytes 
         name = None
     if name is not None:
         return name, packed
-    assert packed is not None, place
+    assert packed is not None, inputs
     return synthetic_name_for_address(packed, suffixes.address), packed
 
 
@@ -218,10 +228,11 @@ def sample_distinct_indexes(size: int, count: int, random: Randomness) -> list[i
         return list(range(count))
     moved: dict[int, int] = {}
     order: list[int] = []
-    for place, draw in enumerate(struct.unpack(f">{count}I", random.bytes(4 * count))):
-        other = place + draw % (size - place)
-        order.append(moved.get(other, other))
-        moved[other] = moved.get(place, place)
+    draws = struct.unpack(f">{count}I", random.bytes(4 * count))
+    for position, draw in enumerate(draws):
+        chosen = position + draw % (size - position)
+        order.append(moved.get(chosen, chosen))
+        moved[chosen] = moved.get(position, position)
     return order
 
 
@@ -241,11 +252,16 @@ def sample_weighted(bounds: Sequence[int], count: int, random: Randomness) -> li
             if len(picked) == count:
                 break
     order = list(picked)
+    if len(order) == count:
+        return order
+    # The draws are used up. An index has zero weight if its bound equals the previous one.
+    unpicked = [index for index in range(len(bounds)) if index not in picked]
+    previous_bounds = [0, *bounds]
+    weighted = [index for index in unpicked if bounds[index] != previous_bounds[index]]
+    positions = sample_distinct_indexes(len(weighted), count - len(order), random)
+    order += [weighted[position] for position in positions]
     if len(order) < count:
-        rest = [place for place in range(len(bounds)) if place not in picked]
-        heavy = [place for place in rest if bounds[place] != (bounds[place - 1] if place else 0)]
-        order += [heavy[one] for one in sample_distinct_indexes(len(heavy), count - len(order), random)]
-        if len(order) < count:
-            light = [place for place in rest if bounds[place] == (bounds[place - 1] if place else 0)]
-            order += [light[one] for one in sample_distinct_indexes(len(light), count - len(order), random)]
+        weightless = [index for index in unpicked if bounds[index] == previous_bounds[index]]
+        positions = sample_distinct_indexes(len(weightless), count - len(order), random)
+        order += [weightless[position] for position in positions]
     return order

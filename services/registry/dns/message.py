@@ -23,6 +23,9 @@ _OPTION = struct.Struct(">HH")
 _OPT = struct.Struct(">BHHIH")
 _EXTENDED_ERROR = struct.Struct(">HHH")
 _POINTER = struct.Struct(">H")
+_POINTER_BYTES = _POINTER.size
+_POINTER_TAG = 0xC000
+"""The two high bits that distinguish a compression pointer from a label (RFC 1035, section 4.1.4)."""
 _ECHOED_FLAGS = wire.FLAG_RECURSION_DESIRED | wire.FLAG_CHECKING_DISABLED
 
 
@@ -56,7 +59,7 @@ def parse_query(data: bytes) -> DnsQuery:
     size = len(data)
     if size < wire.HEADER_BYTES:
         raise wire.MessageToDrop
-    identity, flags, questions, answers, authorities, additional = _HEADER.unpack_from(data)
+    query_id, flags, questions, answers, authorities, additional = _HEADER.unpack_from(data)
     if flags & wire.FLAG_RESPONSE:
         raise wire.MessageToDrop
     if flags & wire.OPCODE_MASK != wire.OPCODE_QUERY:
@@ -76,29 +79,24 @@ def parse_query(data: bytes) -> DnsQuery:
         if length > wire.LABEL_BYTES_MAX:
             raise wire.MalformedMessage("the question's name has a pointer, or a label that is too long")
         offset += length + 1
-    end = offset + 1
-    if end - wire.HEADER_BYTES > wire.NAME_BYTES_MAX:
+    name_end = offset + 1
+    if name_end - wire.HEADER_BYTES > wire.NAME_BYTES_MAX:
         raise wire.MalformedMessage(f"a name is longer than {wire.NAME_BYTES_MAX} bytes")
-    if end + 4 > size:
+    question_end = name_end + _QUESTION.size
+    if question_end > size:
         raise wire.MalformedMessage("the question is cut off")
-    record_type, record_class = _QUESTION.unpack_from(data, end)
+    record_type, record_class = _QUESTION.unpack_from(data, name_end)
     if record_type == wire.TYPE_OPT:
         raise wire.MalformedMessage("OPT cannot be asked for")
     edns = None
-    after = end + 4
+    message_end = question_end
     if additional:
-        edns, after = _parse_additional_records(data, after, additional)
-    if after != size:
+        edns, message_end = _parse_additional_records(data, question_end, additional)
+    if message_end != size:
         raise wire.MalformedMessage("something follows the message")
-    return DnsQuery(
-        identity,
-        flags,
-        data[wire.HEADER_BYTES : end + 4],
-        data[wire.HEADER_BYTES : end].lower(),
-        record_type,
-        record_class,
-        edns,
-    )
+    question = data[wire.HEADER_BYTES : question_end]
+    name = data[wire.HEADER_BYTES : name_end].lower()
+    return DnsQuery(query_id, flags, question, name, record_type, record_class, edns)
 
 
 def _parse_additional_records(data: bytes, offset: int, count: int) -> tuple[Edns | None, int]:
@@ -126,10 +124,13 @@ def _parse_additional_records(data: bytes, offset: int, count: int) -> tuple[Edn
             raise wire.MalformedMessage("a second OPT")
         if name != wire.ROOT:
             raise wire.MalformedMessage("an OPT with a name")
-        version = ttl >> 16 & 0xFF
+        # In OPT, the class field is the UDP payload size, and the TTL field contains the version and the flags.
+        version = (ttl >> 16) & 0xFF
         if version == 0 and length:
             _check_options(data, start, offset)
-        edns = Edns(max(record_class, wire.PLAIN_UDP_BYTES_MAX), version, bool(ttl & 0x8000))
+        payload_bytes = max(record_class, wire.PLAIN_UDP_BYTES_MAX)
+        dnssec_ok = bool(ttl & wire.EDNS_DNSSEC_OK)
+        edns = Edns(payload_bytes, version, dnssec_ok)
     return edns, offset
 
 
@@ -140,7 +141,8 @@ def _check_options(data: bytes, offset: int, end: int) -> None:
             return
         if offset + _OPTION.size > end:
             break
-        offset += _OPTION.size + _OPTION.unpack_from(data, offset)[1]
+        _, length = _OPTION.unpack_from(data, offset)
+        offset += _OPTION.size + length
         if offset > end:
             break
     raise wire.MalformedMessage("the options of OPT are cut off, or too many")
@@ -155,9 +157,9 @@ def response_bytes_max(query: DnsQuery, is_udp: bool, udp_bytes_max: int) -> int
 
 def header_only_error(data: bytes, rcode: int) -> bytes:
     """Builds an error response, without a question, to a message of which only the header is readable."""
-    identity, flags = struct.unpack_from(">HH", data)
-    kept = flags & (wire.OPCODE_MASK | wire.FLAG_RECURSION_DESIRED)
-    return _HEADER.pack(identity, wire.FLAG_RESPONSE | kept | (rcode or wire.RCODE_FORMERR), 0, 0, 0, 0)
+    query_id, flags = struct.unpack_from(">HH", data)
+    echoed = flags & (wire.OPCODE_MASK | wire.FLAG_RECURSION_DESIRED)
+    return _HEADER.pack(query_id, wire.FLAG_RESPONSE | echoed | (rcode or wire.RCODE_FORMERR), 0, 0, 0, 0)
 
 
 def build_response(
@@ -174,38 +176,45 @@ def build_response(
 ) -> tuple[bytes, bool]:
     """Returns the response, and whether the answer section was truncated.
 
-    Additional records that do not fit in `bytes_max` are omitted without TC (RFC 2181, section 9). `payload_bytes` is
-    this server's maximum datagram size, for OPT. `extended_error` is sent only to EDNS clients.
+    `room` is the maximum response size in bytes. Additional records that do not fit are omitted without TC (RFC 2181,
+    section 9). `payload_bytes` is this server's maximum datagram size, for OPT. `extended_error` is sent only to EDNS
+    clients. `says_truncated` determines whether a truncated answer section sets TC.
     """
     opt = b""
     if query.edns is not None:
-        option = b"" if extended_error is None else _EXTENDED_ERROR.pack(wire.OPTION_EXTENDED_ERROR, 2, extended_error)
-        ttl = rcode >> 4 << 24 | (wire.EDNS_DNSSEC_OK if query.edns.dnssec_ok else 0)
+        option = b""
+        if extended_error is not None:
+            option = _EXTENDED_ERROR.pack(wire.OPTION_EXTENDED_ERROR, 2, extended_error)  # 2 bytes of option data
+        # The header has the low 4 bits of the response code. The rest go in the top byte of OPT's TTL field.
+        ttl = (rcode >> 4) << 24
+        if query.edns.dnssec_ok:
+            ttl |= wire.EDNS_DNSSEC_OK
         opt = _OPT.pack(0, wire.TYPE_OPT, payload_bytes, ttl, len(option)) + option
     offset = wire.HEADER_BYTES + len(query.question)
     room -= len(opt)
-    parts = [b"", query.question]
+    parts = [b"", query.question]  # The header is filled in last, when the record counts are known.
     answers = additional = 0
+    # The answers that have additional records, each with the message offset of its target name.
     owners: list[tuple[int, AnswerRecord]] = []
-    is_cut = False
+    is_truncated = False
     for choice in choices:
         record = choice.record
         if offset + len(record) > room:
-            is_cut = True
+            is_truncated = True
             break
         parts.append(record)
         answers += 1
         target = offset + choice.target_at
         offset += len(record)
         if choice.following and target <= wire.POINTER_OFFSET_MAX:
-            pointer = _POINTER.pack(0xC000 | target)
+            pointer = _POINTER.pack(_POINTER_TAG | target)
             for tail in choice.following:
-                if offset + len(tail) + 2 > room:
-                    is_cut = True
+                if offset + _POINTER_BYTES + len(tail) > room:
+                    is_truncated = True
                     break
                 parts += (pointer, tail)
                 answers += 1
-                offset += len(tail) + 2
+                offset += _POINTER_BYTES + len(tail)
         elif choice.additional:
             owners.append((target, choice))
     authorities = 0
@@ -213,37 +222,36 @@ def build_response(
         parts.append(authority)
         authorities = 1
         offset += len(authority)
-    if owners and not is_cut:
-        added, size = _fit_additional_records(owners, offset, room)
-        parts += added
-        additional = size
-    flags = wire.FLAG_RESPONSE | query.flags & _ECHOED_FLAGS | rcode & 0xF
+    if owners and not is_truncated:
+        additional_parts, additional = _fit_additional_records(owners, offset, room)
+        parts += additional_parts
+    flags = wire.FLAG_RESPONSE | (query.flags & _ECHOED_FLAGS) | (rcode & 0xF)
     if is_authoritative:
         flags |= wire.FLAG_AUTHORITATIVE
-    if is_cut and says_truncated:
+    if is_truncated and says_truncated:
         flags |= wire.FLAG_TRUNCATED
     if opt:
         parts.append(opt)
         additional += 1
     parts[0] = _HEADER.pack(query.id, flags, 1, answers, authorities, additional)
-    return b"".join(parts), is_cut
+    return b"".join(parts), is_truncated
 
 
 def _fit_additional_records(owners: list[tuple[int, AnswerRecord]], offset: int, room: int) -> tuple[list[bytes], int]:
     """Returns the additional records that fit in a message of `room` bytes, one per target, and their count."""
     parts: list[bytes] = []
     count = 0
-    known: set[bytes] = set()
+    seen_names: set[bytes] = set()
     for target, choice in owners:
         name = choice.record[choice.target_at :]
-        if name in known or target > wire.POINTER_OFFSET_MAX:
+        if name in seen_names or target > wire.POINTER_OFFSET_MAX:
             continue
-        known.add(name)
-        pointer = _POINTER.pack(0xC000 | target)
+        seen_names.add(name)
+        pointer = _POINTER.pack(_POINTER_TAG | target)
         for tail in choice.additional:
-            if offset + len(tail) + 2 > room:
+            if offset + _POINTER_BYTES + len(tail) > room:
                 return parts, count
             parts += (pointer, tail)
             count += 1
-            offset += len(tail) + 2
+            offset += _POINTER_BYTES + len(tail)
     return parts, count

@@ -16,7 +16,7 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TypeAlias
 
-from services.registry.dns.wire import encode_name, join_name, split_name
+from services.registry.dns.wire import NAME_BYTES_MAX, ROOT, encode_name, join_name, split_name
 
 IP: TypeAlias = IPv4Address | IPv6Address
 
@@ -28,6 +28,10 @@ _ANY_TAG = frozenset({"tcp", "udp"})
 """The protocol labels that may take a service tag's position in a DNS name. They match all instances."""
 _IN_ADDR = (b"in-addr", b"arpa")
 _IP6 = (b"ip6", b"arpa")
+_IPV4_OCTETS = 4
+_IPV4_HEX_DIGITS = 8
+_IPV6_HEX_DIGITS = 32
+_HEX_DIGITS = frozenset("0123456789abcdef")
 CACHE_ENTRIES_MAX = 16_384
 """The capacity of each cache of parsed addresses and names. An entry takes about 300 bytes."""
 
@@ -91,9 +95,11 @@ class NameParser:
         """Parses a lower-case wire-format name. Returns what it queries and the byte length of its domain suffix."""
         labels = split_name(name)
         for domain in self._domains:
-            if len(labels) >= len(domain) and tuple(labels[len(labels) - len(domain) :]) == domain:
-                size = sum(map(len, domain)) + len(domain) + 1
-                return self._parse_in_domain(labels[: len(labels) - len(domain)]), size
+            domain_start = len(labels) - len(domain)
+            if domain_start >= 0 and tuple(labels[domain_start:]) == domain:
+                # Each label has a length byte, and a zero byte ends the name.
+                domain_bytes = sum(map(len, domain)) + len(domain) + 1
+                return self._parse_in_domain(labels[:domain_start]), domain_bytes
         return _parse_reverse_name(labels), 0
 
     def _parse_in_domain(self, labels: list[bytes]) -> ParsedName:
@@ -128,15 +134,22 @@ class NameParser:
 
 
 def _parse_service_name(labels: list[str]) -> ParsedName:
-    if len(labels) == 2 and labels[0][0] == "_" == labels[1][0] and len(labels[0]) > 1:
-        tag = labels[1][1:]
-        return ServiceName(labels[0][1:], "" if tag in _ANY_TAG else tag)
+    if len(labels) == 2:
+        service_label, tag_label = labels
+        is_rfc_2782 = service_label[0] == "_" and tag_label[0] == "_"
+        service = service_label[1:]
+        if is_rfc_2782 and service:
+            tag = tag_label[1:]
+            return ServiceName(service, "" if tag in _ANY_TAG else tag)
     return ServiceName(labels[-1], ".".join(labels[:-1]))
 
 
 def _parse_address_name(labels: list[str]) -> ParsedName:
+    if len(labels) != 1:
+        return BuiltinNameKind.NOTHING
     digits = labels[0]
-    if len(labels) != 1 or len(digits) not in (8, 32) or not set(digits) <= set("0123456789abcdef"):
+    has_address_length = len(digits) in (_IPV4_HEX_DIGITS, _IPV6_HEX_DIGITS)
+    if not has_address_length or not _HEX_DIGITS.issuperset(digits):
         return BuiltinNameKind.NOTHING
     packed = bytes.fromhex(digits)
     return IpAddressName(IPv4Address(packed) if len(packed) == 4 else IPv6Address(packed))
@@ -146,11 +159,16 @@ def _parse_reverse_name(labels: list[bytes]) -> ParsedName:
     """Parses a reverse name (RFC 1035, section 3.5; RFC 3596, section 2.5). Only complete addresses are served, not
     their parent zones.
     """
+    zone = tuple(labels[-2:])
+    parts = labels[:-2]
     try:
-        if tuple(labels[-2:]) == _IN_ADDR and len(labels) == 6:
-            return ReverseName(IPv4Address(b".".join(reversed(labels[:4])).decode("ascii")))
-        if tuple(labels[-2:]) == _IP6 and len(labels) == 34 and all(len(label) == 1 for label in labels[:32]):
-            return ReverseName(IPv6Address(bytes.fromhex(b"".join(reversed(labels[:32])).decode("ascii"))))
+        if zone == _IN_ADDR and len(parts) == _IPV4_OCTETS:
+            dotted = b".".join(reversed(parts)).decode("ascii")
+            return ReverseName(IPv4Address(dotted))
+        has_ipv6_length = len(parts) == _IPV6_HEX_DIGITS
+        if zone == _IP6 and has_ipv6_length and all(len(part) == 1 for part in parts):
+            digits = b"".join(reversed(parts)).decode("ascii")
+            return ReverseName(IPv6Address(bytes.fromhex(digits)))
     except ValueError:
         pass
     return BuiltinNameKind.FOREIGN
@@ -180,17 +198,18 @@ def parse_host(text: str) -> bytes | None:
 def node_name(node: str, suffix: bytes) -> bytes | None:
     """Returns the DNS name `<node><suffix>` in wire format, or None if that is not a valid name."""
     try:
-        return (
-            join_name([label.encode() for label in node.split(".")])[:-1] + suffix
-            if _fits_name_limit(node, suffix)
-            else None
-        )
+        if not _fits_name_limit(node, suffix):
+            return None
+        labels = [label.encode() for label in node.split(".")]
+        return join_name(labels).removesuffix(ROOT) + suffix
     except ValueError:
         return None
 
 
 def _fits_name_limit(node: str, suffix: bytes) -> bool:
-    return len(node.encode("utf-8", "replace")) + 1 + len(suffix) <= 255
+    # Each dot becomes a length byte, and the first label needs one more.
+    node_bytes = len(node.encode("utf-8", "replace")) + 1
+    return node_bytes + len(suffix) <= NAME_BYTES_MAX
 
 
 def synthetic_name_for_address(packed: bytes, suffix: bytes) -> bytes:

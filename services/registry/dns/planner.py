@@ -59,7 +59,9 @@ _ALL = WatchTopic(WatchTopicKind.ALL)
 _NODES = WatchTopic(WatchTopicKind.NODES)
 _SERVER = b"\x02ns"
 _MAILBOX = b"\x0ahostmaster"
-_SIZES = {wire.TYPE_A: 4, wire.TYPE_AAAA: 16}
+_ADDRESS_BYTES = {wire.TYPE_A: 4, wire.TYPE_AAAA: 16}
+_CNAME_QUERY_TYPES = frozenset({wire.TYPE_A, wire.TYPE_AAAA, wire.TYPE_CNAME})
+"""The query types that return a CNAME for an address that is a host name."""
 
 
 class AnswerPlanner:
@@ -68,45 +70,47 @@ class AnswerPlanner:
     def __init__(self, catalogue: MemoryCatalogue, clock: Clock, config: DnsSection) -> None:
         self._catalogue = catalogue
         self._config = config
-        self._naming = NameParser(
+        self._name_parser = NameParser(
             tuple(wire.encode_name(domain).lower() for domain in config.domains), config.datacenter
         )
         self._parents = NodeParentDomains(catalogue)
         self._reverse = ReverseDnsTable(catalogue, clock)
-        self._datacenter = wire.encode_name(ascii_lower(config.datacenter))[:-1]
+        self._datacenter = wire.encode_name(ascii_lower(config.datacenter)).removesuffix(wire.ROOT)
         self._server_ips = _server_ips(config)
 
     def plan(self, name: bytes, record_type: int, *, is_stale: bool) -> tuple[AnswerPlan, int]:
         """Returns the records that answer a lower-case wire-format name, and the byte length of its domain suffix."""
-        wanted, domain_bytes = self._naming.parse(name)
+        parsed, domain_bytes = self._name_parser.parse(name)
         if record_type in wire.TRANSFER_TYPES:
             return REFUSAL, domain_bytes
         domain = name[len(name) - domain_bytes :]
-        return self._plan_name(wanted, name, domain, record_type, is_stale=is_stale, follow=True), domain_bytes
+        return self._plan_name(parsed, name, domain, record_type, is_stale=is_stale, follow=True), domain_bytes
 
     def is_plan_valid(self, plan: AnswerPlan) -> bool:
         """Returns whether a cached plan is still valid. O(its dependencies)."""
-        index = self._catalogue.last_change_revision
-        return all(index(topic) == known for topic, known in plan.dependencies)
+        revision_of = self._catalogue.last_change_revision
+        return all(revision_of(topic) == revision for topic, revision in plan.dependencies)
 
     def soa_record(self, name_bytes: int, domain_bytes: int, *, is_stale: bool) -> bytes:
         """Returns the domain's SOA record, for a query name of `name_bytes` bytes that ends in that domain."""
         # RFC 2308, section 3: both its TTL and its minimum field give the negative caching time.
         ttl_s = self._effective_ttl_s(self._config.negative_ttl_s, is_stale)
         domain = wire.compression_pointer(wire.HEADER_BYTES + name_bytes - domain_bytes)
-        timers = (self._catalogue.last_change_revision(_ALL) & 0xFFFF_FFFF, REFRESH_S, RETRY_S, EXPIRE_S, ttl_s)
+        serial = self._catalogue.last_change_revision(_ALL) & 0xFFFF_FFFF
+        timers = (serial, REFRESH_S, RETRY_S, EXPIRE_S, ttl_s)
         return domain + wire.soa_record(_SERVER + domain, _MAILBOX + domain, timers, ttl_s)
 
     def _effective_ttl_s(self, ttl_s: int, is_stale: bool) -> int:
         return min(ttl_s, self._config.stale_ttl_s) if is_stale else ttl_s
 
     def _plan_name(
-        self, wanted: ParsedName, name: bytes, domain: bytes, record_type: int, *, is_stale: bool, follow: bool
+        self, parsed: ParsedName, name: bytes, domain: bytes, record_type: int, *, is_stale: bool, follow: bool
     ) -> AnswerPlan:
+        """Plans the answer for a parsed name. With `follow`, a CNAME includes the addresses of its target."""
         node_ttl_s = self._effective_ttl_s(self._config.node_ttl_s, is_stale)
-        match wanted:
+        match parsed:
             case ServiceName():
-                return self._plan_service(wanted, name, domain, record_type, is_stale=is_stale, follow=follow)
+                return self._plan_service(parsed, name, domain, record_type, is_stale=is_stale, follow=follow)
             case NodeName(node):
                 return self._plan_node(node, name, record_type, node_ttl_s, is_stale=is_stale, follow=follow)
             case IpAddressName(ip):
@@ -127,28 +131,29 @@ class AnswerPlanner:
     # Services
 
     def _plan_service(
-        self, wanted: ServiceName, name: bytes, domain: bytes, record_type: int, *, is_stale: bool, follow: bool
+        self, parsed: ServiceName, name: bytes, domain: bytes, record_type: int, *, is_stale: bool, follow: bool
     ) -> AnswerPlan:
-        index = self._catalogue.last_change_revision
-        topic = WatchTopic(WatchTopicKind.SERVICE, wanted.service)
-        dependencies: Dependencies = ((topic, index(topic)),)
-        healthy = [one for one in self._catalogue.endpoints(wanted.service) if self._is_servable(one)]
-        endpoints = [one for one in healthy if _has_tag(one, wanted.tag)] if wanted.tag else healthy
+        revision_of = self._catalogue.last_change_revision
+        topic = WatchTopic(WatchTopicKind.SERVICE, parsed.service)
+        dependencies: Dependencies = ((topic, revision_of(topic)),)
+        healthy = [endpoint for endpoint in self._catalogue.endpoints(parsed.service) if self._is_servable(endpoint)]
+        endpoints = [endpoint for endpoint in healthy if _has_tag(endpoint, parsed.tag)] if parsed.tag else healthy
         if not endpoints:
-            return EMPTY if _is_empty_non_terminal(wanted, healthy) else NAME_ERROR
-        ttl_s = self._effective_ttl_s(self._config.get_service_ttl_s(wanted.service), is_stale)
+            return EMPTY if _is_empty_non_terminal(parsed, healthy) else NAME_ERROR
+        ttl_s = self._effective_ttl_s(self._config.get_service_ttl_s(parsed.service), is_stale)
         choices: Sequence[AnswerRecord] = ()
         has_aliases = False
         if record_type == wire.TYPE_SRV:
             choices = srv_records(endpoints, self._name_suffixes(domain), ttl_s)
         elif record_type in wire.ADDRESS_TYPES:
-            choices = address_records(endpoints, _SIZES[record_type], ttl_s)
+            choices = address_records(endpoints, _ADDRESS_BYTES[record_type], ttl_s)
         elif record_type == wire.TYPE_ANY:
             # RFC 8482, section 4.1: respond with one of the available RRsets.
-            choices = address_records(endpoints, 4, ttl_s) or address_records(endpoints, 16, ttl_s)
-        if record_type in (wire.TYPE_A, wire.TYPE_AAAA, wire.TYPE_CNAME) or (
-            record_type == wire.TYPE_ANY and not choices
-        ):
+            choices = address_records(endpoints, _ADDRESS_BYTES[wire.TYPE_A], ttl_s)
+            if not choices:
+                choices = address_records(endpoints, _ADDRESS_BYTES[wire.TYPE_AAAA], ttl_s)
+        is_unanswered_any = record_type == wire.TYPE_ANY and not choices
+        if record_type in _CNAME_QUERY_TYPES or is_unanswered_any:
             aliases = [
                 self._cname_record(host, weight, name, record_type, ttl_s, is_stale=is_stale, follow=follow)
                 for host, weight in host_name_weights(endpoints).items()
@@ -159,7 +164,7 @@ class AnswerPlanner:
                 choices = [*choices, *aliases]
             if any(self._is_served_name(choice.record[choice.target_at :]) for choice in aliases):
                 # The alias's target can change independently.
-                dependencies = ((_ALL, index(_ALL)),)
+                dependencies = ((_ALL, revision_of(_ALL)),)
         return AnswerPlan(
             wire.RCODE_NOERROR,
             choices,
@@ -179,7 +184,8 @@ class AnswerPlanner:
         return NameSuffixes(node=b"\x04node" + rest, address=b"\x04addr" + rest)
 
     def _is_served_name(self, host: bytes) -> bool:
-        return self._naming.parse(host.lower())[0] is not BuiltinNameKind.FOREIGN
+        parsed, _ = self._name_parser.parse(host.lower())
+        return parsed is not BuiltinNameKind.FOREIGN
 
     def _cname_record(
         self, host: bytes, weight: int, name: bytes, record_type: int, ttl_s: int, *, is_stale: bool, follow: bool
@@ -188,19 +194,16 @@ class AnswerPlanner:
         following: tuple[bytes, ...] = ()
         if follow and record_type in wire.ADDRESS_TYPES:
             target = host.lower()
-            wanted, domain_bytes = self._naming.parse(target)
-            if isinstance(wanted, ServiceName | NodeName | IpAddressName) or wanted is BuiltinNameKind.SERVER:
+            parsed, domain_bytes = self._name_parser.parse(target)
+            if isinstance(parsed, ServiceName | NodeName | IpAddressName) or parsed is BuiltinNameKind.SERVER:
                 domain = target[len(target) - domain_bytes :]
-                plan = self._plan_name(wanted, target, domain, record_type, is_stale=is_stale, follow=False)
-                targets = plan.choices[:CNAME_ADDRESSES_MAX]
-                following = tuple(one.record[len(wire.QUESTION_POINTER) :] for one in targets if not one.is_alias)
-        return AnswerRecord(
-            wire.QUESTION_POINTER + wire.encode_name_record(wire.TYPE_CNAME, host, ttl_s),
-            weight,
-            len(wire.QUESTION_POINTER) + wire.TARGET_OFFSET,
-            following=following,
-            is_alias=True,
-        )
+                plan = self._plan_name(parsed, target, domain, record_type, is_stale=is_stale, follow=False)
+                addresses = [choice for choice in plan.choices[:CNAME_ADDRESSES_MAX] if not choice.is_alias]
+                owner_bytes = len(wire.QUESTION_POINTER)
+                following = tuple(address.record[owner_bytes:] for address in addresses)
+        record = wire.QUESTION_POINTER + wire.encode_name_record(wire.TYPE_CNAME, host, ttl_s)
+        target_at = len(wire.QUESTION_POINTER) + wire.TARGET_OFFSET
+        return AnswerRecord(record, weight, target_at, following=following, is_alias=True)
 
     # Nodes
 
@@ -211,42 +214,37 @@ class AnswerPlanner:
         if view is None:
             return EMPTY if self._parents.is_parent_domain(folded) else NAME_ERROR
         node = view.node
-        index = self._catalogue.last_change_revision
+        revision_of = self._catalogue.last_change_revision
         topic = WatchTopic(WatchTopicKind.NODE, folded)
-        dependencies: Dependencies = ((topic, index(topic)),)
+        dependencies: Dependencies = ((topic, revision_of(topic)),)
         ip = parse_ip(node.address)
         host = parse_host(node.address)
+        accepts_cname = record_type in _CNAME_QUERY_TYPES or record_type == wire.TYPE_ANY
         choices: tuple[AnswerRecord, ...] = ()
         has_aliases = False
         if record_type == wire.TYPE_TXT:
             choices = _txt_records(node, ttl_s)
         elif ip is not None:
             choices = _address_records((ip,), record_type, ttl_s)
-        elif (
-            host is not None
-            and host.lower() != name
-            and record_type in (wire.TYPE_A, wire.TYPE_AAAA, wire.TYPE_CNAME, wire.TYPE_ANY)
-        ):
+        elif accepts_cname and host is not None and host.lower() != name:
             choices = (self._cname_record(host, 1, name, record_type, ttl_s, is_stale=is_stale, follow=follow),)
             has_aliases = True
             if self._is_served_name(host):
-                dependencies = ((_ALL, index(_ALL)),)
+                dependencies = ((_ALL, revision_of(_ALL)),)
         return AnswerPlan(wire.RCODE_NOERROR, choices, has_aliases=has_aliases, dependencies=dependencies, is_kept=True)
 
-    # The rest
+    # The zone apex and reverse lookups
 
     def _plan_apex(self, name: bytes, record_type: int, ttl_s: int, *, is_stale: bool) -> AnswerPlan:
         if record_type in (wire.TYPE_SOA, wire.TYPE_ANY):
-            return AnswerPlan(
-                wire.RCODE_NOERROR, (AnswerRecord(self.soa_record(len(name), len(name), is_stale=is_stale)),)
-            )
+            record = self.soa_record(len(name), len(name), is_stale=is_stale)
+            return AnswerPlan(wire.RCODE_NOERROR, (AnswerRecord(record),))
         if record_type == wire.TYPE_NS:
-            record = wire.QUESTION_POINTER + wire.encode_name_record(
-                wire.TYPE_NS, _SERVER + wire.QUESTION_POINTER, ttl_s
-            )
+            server_name = _SERVER + wire.QUESTION_POINTER
+            record = wire.QUESTION_POINTER + wire.encode_name_record(wire.TYPE_NS, server_name, ttl_s)
             addresses = tuple(wire.address_record(ip, ttl_s) for ip in self._server_ips)
-            at = len(wire.QUESTION_POINTER) + wire.TARGET_OFFSET
-            return AnswerPlan(wire.RCODE_NOERROR, (AnswerRecord(record, target_at=at, additional=addresses),))
+            target_at = len(wire.QUESTION_POINTER) + wire.TARGET_OFFSET
+            return AnswerPlan(wire.RCODE_NOERROR, (AnswerRecord(record, target_at=target_at, additional=addresses),))
         return EMPTY
 
     def _plan_ptr(self, packed: bytes, record_type: int, ttl_s: int) -> AnswerPlan:
@@ -270,38 +268,38 @@ class AnswerPlanner:
 def _address_records(ips: tuple[bytes, ...], record_type: int, ttl_s: int) -> tuple[AnswerRecord, ...]:
     if record_type == wire.TYPE_ANY and ips:
         size = len(ips[0])
-    elif record_type in _SIZES:
-        size = _SIZES[record_type]
+    elif record_type in _ADDRESS_BYTES:
+        size = _ADDRESS_BYTES[record_type]
     else:
         return ()
     return tuple(AnswerRecord(wire.QUESTION_POINTER + wire.address_record(ip, ttl_s)) for ip in ips if len(ip) == size)
 
 
 def _txt_records(node: RegistryNode, ttl_s: int) -> tuple[AnswerRecord, ...]:
-    return tuple(
-        AnswerRecord(
-            wire.QUESTION_POINTER
-            + wire.txt_record(value if key.startswith(VALUE_ONLY_PREFIX) else f"{key}={value}", ttl_s)
-        )
-        for key, value in sorted(node.metadata.items())[:TEXTS_MAX]
-    )
+    records = []
+    for key, value in sorted(node.metadata.items())[:TEXTS_MAX]:
+        text = value if key.startswith(VALUE_ONLY_PREFIX) else f"{key}={value}"
+        records.append(AnswerRecord(wire.QUESTION_POINTER + wire.txt_record(text, ttl_s)))
+    return tuple(records)
 
 
 def _has_tag(endpoint: Endpoint, tag: str) -> bool:
-    return any(ascii_lower(own) == tag for own in endpoint.instance.tags)
+    return any(ascii_lower(instance_tag) == tag for instance_tag in endpoint.instance.tags)
 
 
-def _is_empty_non_terminal(wanted: ServiceName, healthy: list[Endpoint]) -> bool:
+def _is_empty_non_terminal(parsed: ServiceName, healthy: list[Endpoint]) -> bool:
     """Returns whether the name is an empty non-terminal: the parent of a dotted tag or of an RFC 2782 service name."""
-    if not wanted.tag:
-        return wanted.service.startswith("_")
-    end = f".{wanted.tag}"
+    if not parsed.tag:
+        return parsed.service.startswith("_")
+    end = f".{parsed.tag}"
     return any(ascii_lower(tag).endswith(end) for endpoint in healthy for tag in endpoint.instance.tags)
 
 
 def _server_ips(config: DnsSection) -> tuple[bytes, ...]:
-    texts = config.addresses or [split_address(address)[0] for address in config.listen]
-    return tuple(dict.fromkeys(ip.packed for ip in map(ip_address, texts) if not ip.is_unspecified))
+    """Returns the name server's distinct addresses in binary form, without wildcard addresses."""
+    hosts = config.addresses or [split_address(address)[0] for address in config.listen]
+    packed = [ip.packed for ip in map(ip_address, hosts) if not ip.is_unspecified]
+    return tuple(dict.fromkeys(packed))
 
 
 class ReverseDnsTable:
@@ -312,7 +310,8 @@ class ReverseDnsTable:
         self._clock = clock
         self._names: dict[bytes, dict[tuple[str, str], None]] = {}
         self._index = 0
-        self._made_s = 0.0
+        """The catalogue revision from which the table was built, or 0 before the first build."""
+        self._built_at_s = 0.0
 
     def names(self, packed: bytes) -> list[tuple[str, str]]:
         """Returns the `("node", name)` and `("service", name)` pairs for a binary IP address, nodes first.
@@ -321,10 +320,11 @@ class ReverseDnsTable:
         """
         index = self._catalogue.last_change_revision(_ALL)
         now_s = self._clock.monotonic_s()
-        if index != self._index and (not self._index or now_s - self._made_s >= REVERSE_TABLE_AGE_S_MAX):
+        may_rebuild = not self._index or now_s - self._built_at_s >= REVERSE_TABLE_AGE_S_MAX
+        if index != self._index and may_rebuild:
             self._rebuild()
             self._index = index
-            self._made_s = now_s
+            self._built_at_s = now_s
         return list(self._names.get(packed, ()))
 
     def _rebuild(self) -> None:

@@ -46,7 +46,9 @@ class _CachedPlan:
     domain_bytes: int
     index: int
     is_stale: bool
+    """Whether the catalogue was stale when the plan was built, which limits the plan's TTLs."""
     reuse_until_s: float
+    """The monotonic time until which the plan is used without validation, or 0 if it was cheap to build."""
 
 
 class DnsResponder:
@@ -83,7 +85,7 @@ class DnsResponder:
         started_s = self._clock.monotonic_s()
         counters = self._counters
         counters.bytes_received += len(data)
-        record_type = 0
+        record_type = 0  # The counter for unparsable queries and for types without their own counter.
         request = None
         try:
             query = parse_query(data)
@@ -132,15 +134,20 @@ class DnsResponder:
         if len(choices) > 1:
             # One more than can fit, so that truncation is detected.
             count = room // RECORD_BYTES_MIN + 1
-            if plan.may_be_partial and is_udp and edns is None and config.answers_without_edns_max:
+            is_plain_udp = is_udp and edns is None
+            if plan.may_be_partial and is_plain_udp and config.answers_without_edns_max:
                 count = config.answers_without_edns_max
             if plan.weights:
                 order = sample_weighted(plan.weights, count, self._random)
             else:
                 order = sample_distinct_indexes(len(choices), count, self._random)
-            choices = [choices[place] for place in order]
+            choices = [choices[index] for index in order]
             if plan.has_aliases:
-                choices = choices[:1] if choices[0].is_alias else [one for one in choices if not one.is_alias]
+                # A CNAME must be the only record of its name, so the first choice determines the kind of answer.
+                if choices[0].is_alias:
+                    del choices[1:]
+                else:
+                    choices = [choice for choice in choices if not choice.is_alias]
         authority = b""
         if not choices and rcode != wire.RCODE_REFUSED:
             name_bytes = len(query.name)
@@ -149,7 +156,7 @@ class DnsResponder:
         if is_stale and rcode != wire.RCODE_REFUSED:
             self._counters.stale += 1
             extended_error = wire.ERROR_STALE_NXDOMAIN if rcode == wire.RCODE_NXDOMAIN else wire.ERROR_STALE_ANSWER
-        response, is_cut = build_response(
+        response, is_truncated = build_response(
             query,
             rcode,
             choices,
@@ -161,7 +168,7 @@ class DnsResponder:
             # Over TCP there is nothing to fall back to.
             says_truncated=is_udp and config.truncate,
         )
-        if is_cut and is_udp and config.truncate:
+        if is_truncated and is_udp and config.truncate:
             self._counters.truncated += 1
         return response, rcode
 
@@ -196,9 +203,11 @@ class DnsResponder:
             if len(self.cached_plans) >= self._config.cached_answers_max:
                 # Simpler than LRU eviction, and reached only if the catalogue exceeds the limit.
                 self.cached_plans.clear()
-            made_s = self._clock.monotonic_s()
-            took_s = made_s - started_s
-            reuse_until_s = made_s + PLAN_REUSE_FACTOR * took_s if took_s > PLAN_REUSE_THRESHOLD_S else 0.0
+            built_at_s = self._clock.monotonic_s()
+            build_s = built_at_s - started_s
+            reuse_until_s = 0.0
+            if build_s > PLAN_REUSE_THRESHOLD_S:
+                reuse_until_s = built_at_s + PLAN_REUSE_FACTOR * build_s
             self.cached_plans[key] = _CachedPlan(plan, domain_bytes, index, is_stale, reuse_until_s)
         elif cached is not None:
             del self.cached_plans[key]

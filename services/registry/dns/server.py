@@ -46,7 +46,7 @@ class UdpEndpoint(asyncio.DatagramProtocol):
 
     def __init__(self, responder: DnsResponder, admission: ClientAllowlist, counters: DnsCounters) -> None:
         self._responder = responder
-        self._admission = admission
+        self._allowlist = admission
         self._counters = counters
         self._transport: asyncio.DatagramTransport | None = None
 
@@ -55,7 +55,7 @@ class UdpEndpoint(asyncio.DatagramProtocol):
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
         # `addr` is passed back unchanged: an IPv6 address has four fields.
-        if not self._admission.allows(addr[0]):
+        if not self._allowlist.allows(addr[0]):
             self._responder.requests.drop(DropReason.NOT_ALLOWED, addr)
             return
         response = self._responder.respond(data, DnsProtocol.UDP, addr)
@@ -88,16 +88,18 @@ class DnsServer:
         self.counters = DnsCounters()
         self._net = net
         self._config = config
-        self._admission = ClientAllowlist(config.allowed_networks())
+        self._allowlist = ClientAllowlist(config.allowed_networks())
         self._responder = DnsResponder(pipeline, catalogue, clock, random, config, self.counters)
         self.clear_caches = self._responder.clear_caches
         self._addresses: list[tuple[str, int]] = []
         self._servers: list[asyncio.Server] = []
         self._datagrams: list[asyncio.DatagramTransport] = []
         self._connections: dict[TcpConnection, str] = {}
+        """The client host of each admitted TCP connection."""
         self._per_client: dict[str, int] = {}
-        self._none_left = asyncio.Event()
-        self._none_left.set()
+        """The number of TCP connections by client host."""
+        self._all_closed = asyncio.Event()
+        self._all_closed.set()
         self._is_stopping = False
 
     @property
@@ -121,21 +123,22 @@ class DnsServer:
         self._close()
         for connection in tuple(self._connections):
             connection.close()
-        if not await wait_for_event(self._none_left, min(within_s, STOP_S_MAX)):
+        if not await wait_for_event(self._all_closed, min(within_s, STOP_S_MAX)):
             for connection in tuple(self._connections):
                 connection.abort()
-            await self._none_left.wait()
+            await self._all_closed.wait()
 
     async def _bind(self, host: str, port: int) -> int:
         """Binds UDP and TCP sockets to the same port, and returns the port number."""
-        for tries_left in range(BIND_TRIES_MAX - 1, -1, -1):
+        for tries_left in reversed(range(BIND_TRIES_MAX)):
             server = await self._net.listen(self._accept, host, port)
             bound = int(server.sockets[0].getsockname()[1]) if port == 0 else port
             try:
                 transport, _ = await self._net.datagram(self._create_udp_endpoint, host, bound)
             except OSError as error:
                 server.close()
-                if port or error.errno != errno.EADDRINUSE or not tries_left:
+                may_try_another_port = port == 0 and tries_left > 0
+                if error.errno != errno.EADDRINUSE or not may_try_another_port:
                     raise
                 continue
             except BaseException:
@@ -155,7 +158,7 @@ class DnsServer:
         self._datagrams.clear()
 
     def _create_udp_endpoint(self) -> UdpEndpoint:
-        return UdpEndpoint(self._responder, self._admission, self.counters)
+        return UdpEndpoint(self._responder, self._allowlist, self.counters)
 
     def _accept(self) -> asyncio.Protocol:
         if self._is_stopping or len(self._connections) >= self._config.connections_max:
@@ -170,7 +173,7 @@ class DnsServer:
         )
 
     def _on_connection_opened(self, connection: TcpConnection, host: str) -> bool:
-        if not self._admission.allows(host):
+        if not self._allowlist.allows(host):
             self._responder.requests.drop(DropReason.NOT_ALLOWED, connection.peer)
             return False
         count = self._per_client.get(host, 0)
@@ -180,7 +183,7 @@ class DnsServer:
         self._per_client[host] = count + 1
         self._connections[connection] = host
         self.counters.connections = len(self._connections)
-        self._none_left.clear()
+        self._all_closed.clear()
         return True
 
     def _on_connection_lost(self, connection: TcpConnection) -> None:
@@ -193,4 +196,4 @@ class DnsServer:
             self._per_client[host] -= 1
         self.counters.connections = len(self._connections)
         if not self._connections:
-            self._none_left.set()
+            self._all_closed.set()

@@ -37,10 +37,14 @@ class TcpConnection(asyncio.Protocol):
     _transport: asyncio.Transport | None = field(default=None, init=False)
     _received: bytearray = field(default_factory=bytearray, init=False)
     _is_writable = True
+    """False while the transport's write buffer is full."""
     _is_reading = True
-    _is_ending = False
-    _turn: asyncio.Handle | None = field(default=None, init=False)
-    _idle: asyncio.TimerHandle | None = field(default=None, init=False)
+    """False while reading from the transport is paused."""
+    _has_eof = False
+    """Whether the client has finished sending. The connection closes after the last buffered query."""
+    _next_turn: asyncio.Handle | None = field(default=None, init=False)
+    """The scheduled call of `_process_queries`, if there is one."""
+    _idle_timer: asyncio.TimerHandle | None = field(default=None, init=False)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -53,13 +57,13 @@ class TcpConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._received += data
-        if self._turn is None:
+        if self._next_turn is None:
             self._process_queries()
 
     def eof_received(self) -> bool:
         # Queries that were already received still get responses.
-        self._is_ending = True
-        if self._turn is None:
+        self._has_eof = True
+        if self._next_turn is None:
             self._process_queries()
         return True
 
@@ -69,14 +73,14 @@ class TcpConnection(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._is_writable = True
         self._restart_idle_timer()
-        if self._turn is None:
+        if self._next_turn is None:
             self._process_queries()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if self._turn is not None:
-            self._turn.cancel()
-        if self._idle is not None:
-            self._idle.cancel()
+        if self._next_turn is not None:
+            self._next_turn.cancel()
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
         self._received.clear()
         self.on_lost(self)
 
@@ -90,17 +94,17 @@ class TcpConnection(asyncio.Protocol):
 
     def _process_queries(self) -> None:
         """Responds to up to ANSWERS_PER_TURN_MAX complete queries."""
-        self._turn = None
+        self._next_turn = None
         transport = self._transport
         if transport is None or transport.is_closing():
             return
         received = self._received
         offset = 0
         answers: list[bytes] = []
-        size_of_answers = 0
-        is_more = False
+        answer_bytes = 0
+        has_backlog = False
         while len(received) - offset >= LENGTH_BYTES:
-            size = received[offset] << 8 | received[offset + 1]
+            size = (received[offset] << 8) | received[offset + 1]
             if not HEADER_BYTES <= size <= QUERY_BYTES_MAX:
                 # Framing is lost: the next message boundary is unknown.
                 self.counters.dropped[DropReason.FRAME] += 1
@@ -110,10 +114,12 @@ class TcpConnection(asyncio.Protocol):
             end = offset + LENGTH_BYTES + size
             if end > len(received):
                 break
-            if len(answers) >= ANSWERS_PER_TURN_MAX or size_of_answers >= WRITE_BYTES_MAX or not self._is_writable:
-                is_more = True
+            is_turn_over = len(answers) >= ANSWERS_PER_TURN_MAX or answer_bytes >= WRITE_BYTES_MAX
+            if is_turn_over or not self._is_writable:
+                has_backlog = True
                 break
-            response = self.responder.respond(bytes(received[offset + LENGTH_BYTES : end]), DnsProtocol.TCP, self.peer)
+            query = bytes(received[offset + LENGTH_BYTES : end])
+            response = self.responder.respond(query, DnsProtocol.TCP, self.peer)
             offset = end
             if response is None:
                 # The client sent a response instead of a query, so disconnect it.
@@ -121,36 +127,40 @@ class TcpConnection(asyncio.Protocol):
                 transport.close()
                 return
             answers.append(response)
-            size_of_answers += len(response)
+            answer_bytes += len(response)
         del received[:offset]
         if answers:
             self._restart_idle_timer()
             self._write_answers(transport, answers)
-        self._update_flow_control(transport, is_more=is_more)
+        self._update_flow_control(transport, has_backlog=has_backlog)
 
-    def _update_flow_control(self, transport: asyncio.Transport, *, is_more: bool) -> None:
-        """Pauses or resumes reading, or closes the connection. `is_more` schedules processing of buffered queries."""
-        if is_more and self._is_writable:
-            self._turn = asyncio.get_running_loop().call_soon(self._process_queries)
-        listens = not is_more and self._is_writable and not self._is_ending
-        if listens is not self._is_reading:
-            self._is_reading = listens
-            if listens:
+    def _update_flow_control(self, transport: asyncio.Transport, *, has_backlog: bool) -> None:
+        """Pauses or resumes reading, or closes the connection. `has_backlog`: a complete query is still buffered."""
+        if has_backlog and self._is_writable:
+            self._next_turn = asyncio.get_running_loop().call_soon(self._process_queries)
+        should_read = not has_backlog and self._is_writable and not self._has_eof
+        if should_read is not self._is_reading:
+            self._is_reading = should_read
+            if should_read:
                 transport.resume_reading()
             else:
                 transport.pause_reading()
-        if self._is_ending and not is_more:
+        if self._has_eof and not has_backlog:
             transport.close()
 
     def _write_answers(self, transport: asyncio.Transport, answers: list[bytes]) -> None:
-        if answers:
-            transport.write(b"".join([part for one in answers for part in (len(one).to_bytes(2, "big"), one)]))
+        if not answers:
+            return
+        parts: list[bytes] = []
+        for answer in answers:
+            parts += (len(answer).to_bytes(LENGTH_BYTES, "big"), answer)
+        transport.write(b"".join(parts))
 
     def _restart_idle_timer(self) -> None:
         """Restarts the idle timer, after a response was written or the client read one."""
-        if self._idle is not None:
-            self._idle.cancel()
-        self._idle = asyncio.get_running_loop().call_later(self.idle_s_max, self._on_idle_timeout)
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        self._idle_timer = asyncio.get_running_loop().call_later(self.idle_s_max, self._on_idle_timeout)
 
     def _on_idle_timeout(self) -> None:
         self.counters.dropped[DropReason.IDLE] += 1

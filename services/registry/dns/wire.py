@@ -131,8 +131,8 @@ def read_name(data: bytes, offset: int) -> tuple[bytes, int]:
     """
     size = len(data)
     parts: list[bytes] = []
-    total = 1
-    end = -1
+    name_bytes = len(ROOT)
+    end = None  # The offset after the name in the message. The first pointer, or else the root label, determines it.
     pointers = 0
     # A pointer must point before the run of labels that it ends, so offsets strictly decrease.
     limit = offset
@@ -143,20 +143,22 @@ def read_name(data: bytes, offset: int) -> tuple[bytes, int]:
         if length <= LABEL_BYTES_MAX:
             if length == 0:
                 parts.append(ROOT)
-                return b"".join(parts), offset + 1 if end < 0 else end
-            total += length + 1
-            if total > NAME_BYTES_MAX:
+                if end is None:
+                    end = offset + 1
+                return b"".join(parts), end
+            name_bytes += length + 1
+            if name_bytes > NAME_BYTES_MAX:
                 raise MalformedMessage(f"a name is longer than {NAME_BYTES_MAX} bytes")
-            after = offset + 1 + length
-            if after > size:
+            label_end = offset + 1 + length
+            if label_end > size:
                 raise MalformedMessage("a label is cut off")
-            parts.append(data[offset:after])
-            offset = after
+            parts.append(data[offset:label_end])
+            offset = label_end
         elif length >= _POINTER:
             if offset + 2 > size:
                 raise MalformedMessage("a pointer is cut off")
-            target = (length & 0x3F) << 8 | data[offset + 1]
-            if end < 0:
+            target = ((length << 8) | data[offset + 1]) & POINTER_OFFSET_MAX
+            if end is None:
                 end = offset + 2
             pointers += 1
             if target >= limit or target < HEADER_BYTES:
@@ -194,7 +196,8 @@ def join_name(labels: list[bytes]) -> bytes:
 def encode_name(text: str) -> bytes:
     """Encodes `a.b.c`, with or without a trailing dot. Escapes are not supported. Raises ValueError."""
     stripped = text.removesuffix(".")
-    return join_name([label.encode() for label in stripped.split(".")] if stripped else [])
+    labels = [label.encode() for label in stripped.split(".")] if stripped else []
+    return join_name(labels)
 
 
 def compression_pointer(offset: int) -> bytes:
@@ -225,8 +228,11 @@ def srv_record(priority: int, weight: int, port: int, target: bytes, ttl_s: int)
 def txt_record(text: str, ttl_s: int) -> bytes:
     """Encodes a TXT record without the owner name: `text` in 255-byte strings, truncated to TXT_BYTES_MAX."""
     data = text.encode("utf-8", "replace")[:TXT_BYTES_MAX]
-    strings = [data[start : start + STRING_BYTES_MAX] for start in range(0, len(data), STRING_BYTES_MAX)] or [b""]
-    return _record_without_owner(TYPE_TXT, ttl_s, b"".join(bytes((len(string),)) + string for string in strings))
+    strings = [data[start : start + STRING_BYTES_MAX] for start in range(0, len(data), STRING_BYTES_MAX)]
+    if not strings:
+        strings = [b""]  # A TXT record has at least one string.
+    prefixed = b"".join(bytes((len(string),)) + string for string in strings)
+    return _record_without_owner(TYPE_TXT, ttl_s, prefixed)
 
 
 def soa_record(server: bytes, mailbox: bytes, timers: Sequence[int], ttl_s: int) -> bytes:

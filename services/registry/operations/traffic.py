@@ -25,8 +25,8 @@ PORT_MAX = 65_535
 class RegistryTraffic(Traffic):
     """Models each instance as a register that holds its port, or null after deregistration.
 
-    Processes serve reads from replicas that may lag, so they are read only after all writes have stopped and they have
-    the last registration.
+    Processes serve reads from replicas that may lag. After all writes have stopped, the audit therefore registers a
+    marker instance through each process, and reads from a process only when it lists all markers.
     """
 
     service = "registry"
@@ -52,20 +52,22 @@ class RegistryTraffic(Traffic):
                 await self._write(name, channel, instance, removes=random.random() < 0.2)
                 await asyncio.sleep(random.random() * PAUSE_S_MAX)
 
-    async def _write(self, who: str, channel: grpc.aio.Channel, instance: str, *, removes: bool = False) -> int | None:
+    async def _write(
+        self, client: str, channel: grpc.aio.Channel, instance: str, *, removes: bool = False
+    ) -> int | None:
         """Registers or deregisters an instance. Returns the port if a registration was acknowledged."""
         self._written += 1
         port = None if removes else self._written % PORT_MAX + 1
-        invocation = self.history.invoke(who, "write", instance, port)
+        invocation = self.history.invoke(client, "write", instance, port)
         stub = RegistryStub(channel)
         try:
             if port is None:
                 await stub.Deregister(pb.DeregisterRequest(id=self._instance_id(instance)), timeout=CALL_S_MAX)
             else:
-                made = pb.Instance(
+                registration = pb.Instance(
                     service=self.site.run, id=self._instance_id(instance), address="127.0.0.1", port=port
                 )
-                await stub.Register(pb.RegisterRequest(instance=made), timeout=CALL_S_MAX)
+                await stub.Register(pb.RegisterRequest(instance=registration), timeout=CALL_S_MAX)
         except grpc.aio.AioRpcError as error:
             self.history.info(invocation, error=f"{error.code().name}: {error.details()}")
             return None
@@ -77,27 +79,30 @@ class RegistryTraffic(Traffic):
 
     async def audit(self) -> None:
         instances = [f"client-{client}-{number}" for client in range(CLIENTS) for number in range(INSTANCES)]
-        last: dict[str, int | None] = {}
+        marker_ports: dict[str, int | None] = {}
         async with AsyncExitStack() as stack:
             channels = [await stack.enter_async_context(channel) for channel in self._open_channels()]
             for number, channel in enumerate(channels, 1):
                 write = partial(self._write, f"auditor-{number}", channel, f"last-{number}")
-                last[self._instance_id(f"last-{number}")] = await poll_until(write)
+                marker_ports[self._instance_id(f"last-{number}")] = await poll_until(write)
             for number, channel in enumerate(channels, 1):
-                found = await poll_until(partial(self._fetch_instance_ports, channel, last))
+                ports = await poll_until(partial(self._fetch_instance_ports, channel, marker_ports))
                 for instance in instances:
-                    seen: Json = found.get(self._instance_id(instance))
-                    self.history.ok(self.history.invoke(f"auditor-{number}", "read", instance), seen)
+                    port: Json = ports.get(self._instance_id(instance))
+                    invocation = self.history.invoke(f"auditor-{number}", "read", instance)
+                    self.history.ok(invocation, port)
 
-    async def _fetch_instance_ports(self, channel: grpc.aio.Channel, known: Mapping[str, int | None]) -> dict[str, int]:
-        """Returns each instance's port by ID, or {} if the call fails or the result does not match `known`."""
+    async def _fetch_instance_ports(
+        self, channel: grpc.aio.Channel, expected: Mapping[str, int | None]
+    ) -> dict[str, int]:
+        """Returns each instance's port by ID, or {} if the call fails or the result does not match `expected`."""
         request = pb.ListInstancesRequest(service=self.site.run)
         try:
-            answer = await RegistryStub(channel).ListInstances(request, timeout=CALL_S_MAX)
+            response = await RegistryStub(channel).ListInstances(request, timeout=CALL_S_MAX)
         except grpc.aio.AioRpcError:
             return {}
-        found = {each.instance.id: each.instance.port for each in answer.endpoints}
-        return found if known.items() <= found.items() else {}
+        ports = {endpoint.instance.id: endpoint.instance.port for endpoint in response.endpoints}
+        return ports if expected.items() <= ports.items() else {}
 
     async def clean_up(self) -> None:
         async with self.site.channel(self.site.addresses["registry"][0]) as channel:

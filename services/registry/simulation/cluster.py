@@ -102,10 +102,10 @@ class RegistryCluster(SimCluster):
                 if await _response_or_none(kv.Put(PutRequest(key=b"a"), timeout=CALL_S_MAX)) is None:
                     continue
                 everything = DeleteRangeRequest(key=b"\0", range_end=b"\0")
-                answer = await _response_or_none(kv.DeleteRange(everything, timeout=CALL_S_MAX))
-                if answer is not None:
-                    if answer.deleted > 1:
-                        raise GuaranteeViolation(f"{answer.deleted} keys were in the user keyspace; expected one")
+                response = await _response_or_none(kv.DeleteRange(everything, timeout=CALL_S_MAX))
+                if response is not None:
+                    if response.deleted > 1:
+                        raise GuaranteeViolation(f"{response.deleted} keys were in the user keyspace; expected one")
                     self.emptied += 1
 
     async def _watch_all(self, runtime: Runtime) -> None:
@@ -156,9 +156,9 @@ class RegistryClient:
         self._cluster = cluster
         self._ledger = cluster.ledger
         self._name = name
-        self._made = 0
-        self._mine: dict[str, ExpectedInstance] = {}
-        self._gone: list[str] = []
+        self._created_count = 0
+        self._registered: dict[str, ExpectedInstance] = {}
+        self._removed_ids: list[str] = []
         self._stubs: dict[str, RegistryAsyncStub] = {}
 
     async def run(self, runtime: Runtime) -> None:
@@ -177,51 +177,54 @@ class RegistryClient:
         while not self._cluster.is_calm:
             await asyncio.sleep(runtime.random.random() * 0.8)
             draw = runtime.random.integer(0, 10)
-            if draw < 5 and len(self._mine) < INSTANCES_MAX:
+            if draw < 5 and len(self._registered) < INSTANCES_MAX:
                 await self._register(runtime)
-            elif draw < 7 and self._mine:
+            elif draw < 7 and self._registered:
                 await self._deregister(runtime)
-            elif draw < 8 and self._mine:
+            elif draw < 8 and self._registered:
                 # The instance crashes without deregistering.
-                entry = list(self._mine.values())[runtime.random.integer(0, len(self._mine))]
+                entries = list(self._registered.values())
+                entry = entries[runtime.random.integer(0, len(entries))]
                 entry.beats = False
 
     async def _register(self, runtime: Runtime) -> None:
         """Registers a new or previously removed instance, retrying until the registration is acknowledged."""
-        if self._gone and runtime.random.random() < 0.8:
-            instance_id = self._gone.pop()
+        if self._removed_ids and runtime.random.random() < 0.8:
+            instance_id = self._removed_ids.pop()
         else:
-            self._made += 1
-            instance_id = f"{self._name}-{self._made}"
-        service = SERVICES[self._made % len(SERVICES)]
+            self._created_count += 1
+            instance_id = f"{self._name}-{self._created_count}"
+        service = SERVICES[self._created_count % len(SERVICES)]
         entry = self._ledger.get_or_add_entry((NODE, instance_id), service)
         entry.beats = True
         check = pb.CheckDefinition(id=instance_id, ttl=pb.TtlCheck(ttl_ms=TTL_MS), initial=pb.PASSING)
         instance = pb.Instance(service=entry.service, id=instance_id, address=self._name, port=80, checks=[check])
         while not self._cluster.stopping:
             stub = self._stubs[self._random_process(runtime)]
-            answer = await _response_or_none(stub.Register(pb.RegisterRequest(instance=instance), timeout=CALL_S_MAX))
-            if answer is not None:
-                assert answer.index > 0
+            response = await _response_or_none(stub.Register(pb.RegisterRequest(instance=instance), timeout=CALL_S_MAX))
+            if response is not None:
+                assert response.index > 0
                 self._ledger.record_registration(entry)
-                self._mine[instance_id] = entry
+                self._registered[instance_id] = entry
                 return
             self._ledger.record_indeterminate(entry, removing=False)
             await asyncio.sleep(0.2)
 
     async def _deregister(self, runtime: Runtime) -> None:
-        instance_id = list(self._mine)[runtime.random.integer(0, len(self._mine))]
-        entry = self._mine.pop(instance_id)
+        instance_id = list(self._registered)[runtime.random.integer(0, len(self._registered))]
+        entry = self._registered.pop(instance_id)
         stub = self._stubs[self._random_process(runtime)]
-        allowed = _NO_ANSWER | {grpc.StatusCode.NOT_FOUND} if entry.in_doubt else _NO_ANSWER
-        answer = await _response_or_none(
+        allowed = _NO_ANSWER
+        if entry.in_doubt:
+            allowed |= {grpc.StatusCode.NOT_FOUND}
+        response = await _response_or_none(
             stub.Deregister(pb.DeregisterRequest(id=instance_id), timeout=CALL_S_MAX), allowed
         )
-        if answer is None:
+        if response is None:
             self._ledger.record_indeterminate(entry, removing=True)
         else:
             self._ledger.record_removal(entry)
-            self._gone.append(instance_id)
+            self._removed_ids.append(instance_id)
             if runtime.random.random() < 0.7:
                 # Re-register immediately at a random process, which may not have seen the removal yet.
                 await self._register(runtime)
@@ -229,16 +232,16 @@ class RegistryClient:
     async def _heartbeat_loop(self, runtime: Runtime) -> None:
         while not self._cluster.stopping:
             await asyncio.sleep(BEAT_S)
-            beating = [instance_id for instance_id, entry in self._mine.items() if entry.beats]
+            beating = [instance_id for instance_id, entry in self._registered.items() if entry.beats]
             if not beating:
                 continue
             beats = [pb.Beat(check_id=instance_id) for instance_id in beating]
             stub = self._stubs[self._random_process(runtime)]
-            answer = await _response_or_none(
+            response = await _response_or_none(
                 stub.Heartbeat(pb.HeartbeatRequest(beats=beats), timeout=HEARTBEAT_TIMEOUT_S)
             )
-            if answer is not None:
-                self._ledger.beats += sum(not result.code for result in answer.results)
+            if response is not None:
+                self._ledger.beats += sum(not result.code for result in response.results)
 
     async def _query_loop(self, runtime: Runtime) -> None:
         while not self._cluster.stopping:
@@ -249,11 +252,11 @@ class RegistryClient:
             if runtime.random.random() < 0.3:
                 known = self._ledger.indexes.get((process, service), 0)
                 block = pb.Block(index=known, wait_ms_max=1000)
-            question = pb.ListInstancesRequest(service=service, block=block)
-            answer = await _response_or_none(self._stubs[process].ListInstances(question, timeout=CALL_S_MAX))
-            if answer is not None:
+            request = pb.ListInstancesRequest(service=service, block=block)
+            response = await _response_or_none(self._stubs[process].ListInstances(request, timeout=CALL_S_MAX))
+            if response is not None:
                 # Responses can be reordered across clients, so the index must be monotonic only per client and process.
-                self._ledger.record_index(f"{process} to {self._name}", service, answer.freshness.index)
+                self._ledger.record_index(f"{process} to {self._name}", service, response.freshness.index)
 
 
 async def _response_or_none(call: Awaitable[T], allowed: AbstractSet[grpc.StatusCode] = _NO_ANSWER) -> T | None:

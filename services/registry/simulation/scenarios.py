@@ -56,7 +56,9 @@ def _put_without_tombstones(plan: WritePlan, key: Key, value: Record) -> None:
 
 async def _commit_unverified(store: KvStore, plan: WritePlan) -> CommitOutcome:
     """Commits like a buggy registry that trusts its local replica instead of verifying an instance in kv."""
-    return await _commit(store, plan) if plan.writes else CommitOutcome(True, 1, False)
+    if plan.writes:
+        return await _commit(store, plan)
+    return CommitOutcome(done=True, revision=1, is_repeated=False)
 
 
 SAFEGUARDS: Mapping[str, Patch] = {
@@ -85,9 +87,8 @@ class ConsistencyAuditor:
                 if difference:
                     raise GuaranteeViolation(f"without any fault: {difference}")
             catalogue = await self._read_kv()
-            self._cluster.ledger.check_final_instances(
-                {(one.instance.node, one.instance.id) for name in SERVICES for one in catalogue.endpoints(name)}
-            )
+            instances = [endpoint.instance for service in SERVICES for endpoint in catalogue.endpoints(service)]
+            self._cluster.ledger.check_final_instances({(instance.node, instance.id) for instance in instances})
         finally:
             for channel in self._channels.values():
                 await channel.close()
@@ -110,36 +111,36 @@ class ConsistencyAuditor:
     async def _find_difference(self) -> str:
         """Describes the first difference between the registry processes and kv, or returns "". Raises AioRpcError."""
         catalogue = await self._read_kv()
-        told = {process: await self._list_instances(process) for process in PROCESSES}
+        responses = {process: await self._list_instances(process) for process in PROCESSES}
         for service in SERVICES:
-            kept = [endpoint_to_message(one) for one in catalogue.endpoints(service)]
+            expected = [endpoint_to_message(endpoint) for endpoint in catalogue.endpoints(service)]
             index = catalogue.last_change_revision(WatchTopic(WatchTopicKind.SERVICE, service))
             for process in PROCESSES:
-                answer = told[process][service]
-                if answer.freshness.stale:
+                response = responses[process][service]
+                if response.freshness.stale:
                     return f"{process} reports stale data"
-                if list(answer.endpoints) != kept:
+                if list(response.endpoints) != expected:
                     return f"{process} returns endpoints of {service} that differ from kv's"
-                if answer.freshness.index != index:
-                    return f"{process} returns index {answer.freshness.index} of {service}, but kv has {index}"
-        everything = {
-            (one.instance.node, one.instance.id): endpoint_to_message(one)
+                if response.freshness.index != index:
+                    return f"{process} returns index {response.freshness.index} of {service}, but kv has {index}"
+        endpoints = {
+            (endpoint.instance.node, endpoint.instance.id): endpoint_to_message(endpoint)
             for service in SERVICES
-            for one in catalogue.endpoints(service)
+            for endpoint in catalogue.endpoints(service)
         }
         for process, watched in self._cluster.watched.items():
-            if watched.endpoints != everything:
+            if watched.endpoints != endpoints:
                 return f"the watcher of {process} differs from kv"
-        return self._find_health_mismatch(everything)
+        return self._find_health_mismatch(endpoints)
 
-    def _find_health_mismatch(self, everything: Mapping[tuple[str, str], pb.Endpoint]) -> str:
-        for place, entry in self._cluster.ledger.entries.items():
-            endpoint = everything.get(place)
+    def _find_health_mismatch(self, endpoints: Mapping[tuple[str, str], pb.Endpoint]) -> str:
+        for instance_key, entry in self._cluster.ledger.entries.items():
+            endpoint = endpoints.get(instance_key)
             if endpoint is None or entry.must is not ExpectedInstanceState.BE_THERE:
                 continue
             wanted = pb.PASSING if entry.beats else pb.CRITICAL
             if endpoint.health != wanted:
-                return f"{place} sends heartbeats: {entry.beats}, but is {pb.Health.Name(endpoint.health)}"
+                return f"{instance_key} sends heartbeats: {entry.beats}, but is {pb.Health.Name(endpoint.health)}"
         return ""
 
     async def _list_instances(self, process: str) -> dict[str, pb.ListInstancesResponse]:
@@ -151,14 +152,14 @@ class ConsistencyAuditor:
 
     async def _read_kv(self) -> MemoryCatalogue:
         request = RangeRequest(key=PREFIX, range_end=prefix_end(PREFIX))
-        answer = await KVStub(self._channel(MEMBERS[0], "peer")).Range(request, timeout=CALL_S_MAX)
+        response = await KVStub(self._channel(MEMBERS[0], "peer")).Range(request, timeout=CALL_S_MAX)
         updates = []
-        for pair in answer.kvs:
+        for pair in response.kvs:
             key = decode_key(pair.key)
             assert key is not None
             updates.append(RecordUpdate(key, decode_value(key, pair.value), pair.mod_revision, pair.lease))
         catalogue = MemoryCatalogue(self._runtime.clock)
-        catalogue.reset(updates, answer.header.revision)
+        catalogue.reset(updates, response.header.revision)
         return catalogue
 
     def _channel(self, name: str, port: str = "client") -> grpc.aio.Channel:

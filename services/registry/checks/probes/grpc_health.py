@@ -47,8 +47,9 @@ class ChannelCache:
     def __init__(self, net: Net, random: Randomness, channels_max: int = CHANNELS_MAX) -> None:
         self._net = net
         self._random = random
-        self._max = channels_max
+        self._channels_max = channels_max
         self._channels: OrderedDict[tuple[str, int, bool, bool], SharedChannel] = OrderedDict()
+        """The channels by (host, port, uses TLS, verifies certificates), least recently used first."""
 
     def __len__(self) -> int:
         return len(self._channels)
@@ -59,64 +60,64 @@ class ChannelCache:
     ) -> AsyncIterator[SharedChannel]:
         """Yields a gRPC channel for one probe. The probe must set `broken` if it cannot reach the target."""
         key = (target.host, target.port, tls is not None, verify)
-        held = self._channels.get(key)
-        if held is None:
+        shared = self._channels.get(key)
+        if shared is None:
             channel = create_channel(target.address, OPTIONS, net=self._net, random=self._random, tls=tls)
-            held = self._channels[key] = SharedChannel(channel)
+            shared = self._channels[key] = SharedChannel(channel)
         self._channels.move_to_end(key)
-        held.users += 1
+        shared.users += 1
         try:
-            yield held
+            yield shared
         finally:
-            held.users -= 1
-            if held.broken and self._channels.get(key) is held:
+            shared.users -= 1
+            if shared.broken and self._channels.get(key) is shared:
                 del self._channels[key]
-            if held.broken and held.users == 0:
-                await held.channel.close()
+            if shared.broken and shared.users == 0:
+                await shared.channel.close()
             await self._evict_excess()
 
     async def close(self) -> None:
         channels, self._channels = self._channels, OrderedDict()
-        for held in channels.values():
-            held.broken = True
-            await held.channel.close()
+        for shared in channels.values():
+            shared.broken = True
+            await shared.channel.close()
 
     async def _evict_excess(self) -> None:
-        while len(self._channels) > self._max:
-            _, held = self._channels.popitem(last=False)
-            held.broken = True
-            if held.users == 0:
-                await held.channel.close()
+        while len(self._channels) > self._channels_max:
+            _, shared = self._channels.popitem(last=False)
+            shared.broken = True
+            if shared.users == 0:
+                await shared.channel.close()
 
 
 async def probe_grpc(
     channels: ChannelCache, tls: TlsContexts, definition: CheckDefinition, timeout_s: float
 ) -> CheckResult:
     """Runs one gRPC health check against a target. Raises only CancelledError."""
-    what = f"gRPC check {definition.target}"
+    label = f"gRPC check {definition.target}"
     try:
         target = parse_target(definition.target)
         verify = not definition.skip_tls_verification
         context = tls.get(verify=verify, protocol="h2") if definition.use_tls else None
-        async with channels.acquire(target, tls=context, verify=verify) as held:
-            held_ok = False
+        async with channels.acquire(target, tls=context, verify=verify) as shared:
+            is_channel_healthy = False
             try:
                 async with asyncio.timeout(timeout_s):
                     request = health_pb2.HealthCheckRequest(service=target.service)
-                    answer = await health_pb2_grpc.HealthStub(held.channel).Check(request)
-                held_ok = True
+                    response = await health_pb2_grpc.HealthStub(shared.channel).Check(request)
+                is_channel_healthy = True
             except grpc.aio.AioRpcError as error:
-                held_ok = error.code() in _CHANNEL_HEALTHY_CODES
-                text = f"{what}: {error.code().name}: {error.details()}"
-                return CheckResult(Health.CRITICAL, text, by_itself=held_ok or REFUSED in text)
+                is_channel_healthy = error.code() in _CHANNEL_HEALTHY_CODES
+                text = f"{label}: {error.code().name}: {error.details()}"
+                return CheckResult(Health.CRITICAL, text, by_itself=is_channel_healthy or REFUSED in text)
             except TimeoutError:
-                return CheckResult(Health.CRITICAL, f"{what}: no response within {timeout_s:g} s")
+                return CheckResult(Health.CRITICAL, f"{label}: no response within {timeout_s:g} s")
             finally:
-                held.broken = held.broken or not held_ok
+                shared.broken = shared.broken or not is_channel_healthy
     except (OSError, ValueError) as error:
-        return CheckResult(Health.CRITICAL, f"{what}: {error}")
-    if answer.status == SERVING:
-        return CheckResult(Health.PASSING, f"{what}: success")
+        return CheckResult(Health.CRITICAL, f"{label}: {error}")
+    if response.status == SERVING:
+        return CheckResult(Health.PASSING, f"{label}: success")
     names = health_pb2.HealthCheckResponse.ServingStatus
-    name = names.Name(answer.status) if answer.status in names.values() else str(answer.status)
-    return CheckResult(Health.CRITICAL, f"{what}: {name}", by_itself=True)
+    name = names.Name(response.status) if response.status in names.values() else str(response.status)
+    return CheckResult(Health.CRITICAL, f"{label}: {name}", by_itself=True)

@@ -53,10 +53,12 @@ class ProbeRequest(NamedTuple):
         probe = self._replace(url=url)
         if status not in _KEEP_METHOD:
             probe = probe._replace(method="HEAD" if self.method == "HEAD" else "GET", body=b"")
-        before, after = (parse_url(split_credentials(one)[0]) for one in (self.url, url))
-        if before.authority != after.authority:
-            kept = [(name, value) for name, value in self.headers if name.lower() not in _HOST_SPECIFIC_HEADERS]
-            probe = probe._replace(headers=kept)
+        old_url, _ = split_credentials(self.url)
+        old_authority = parse_url(old_url).authority
+        new_url, _ = split_credentials(url)
+        if parse_url(new_url).authority != old_authority:
+            headers = [(name, value) for name, value in self.headers if name.lower() not in _HOST_SPECIFIC_HEADERS]
+            probe = probe._replace(headers=headers)
         return probe
 
 
@@ -67,13 +69,14 @@ def build_probe_request(definition: CheckDefinition) -> ProbeRequest:
 
 async def probe_http(net: Net, tls: TlsContexts, definition: CheckDefinition, timeout_s: float) -> CheckResult:
     """Runs one HTTP health check against a target. Raises only CancelledError."""
-    what = f"HTTP {definition.method} {split_credentials(definition.target)[0]}"
+    url, _ = split_credentials(definition.target)
+    label = f"HTTP {definition.method} {url}"
     try:
         reply = await _fetch_with_redirects(net, tls, definition, timeout_s)
     except (FetchFailed, OSError, ValueError) as error:
-        return CheckResult(Health.CRITICAL, f"{what}: {error}", by_itself=REFUSED in str(error))
+        return CheckResult(Health.CRITICAL, f"{label}: {error}", by_itself=REFUSED in str(error))
     text = reply.body.decode("utf-8", "replace")
-    output = f"{what}: {reply.status} {_reason_phrase(reply.status)} Output: {text}"
+    output = f"{label}: {reply.status} {_reason_phrase(reply.status)} Output: {text}"
     health = health_of_status(reply.status)
     return CheckResult(health, output, by_itself=health is Health.CRITICAL)
 

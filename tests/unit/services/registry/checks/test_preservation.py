@@ -186,7 +186,7 @@ def test_healthy_population_count_is_accurate(steps: list[tuple[int, str, bool, 
         well = {
             each
             for each, is_critical in kept.items()
-            if not is_critical and not population.account.is_failure_accepted(each)
+            if not is_critical and not population.window.is_failure_accepted(each)
         }
         assert population.healthy_count == len(well)
         assert 0 <= found.suppressed_count <= len(kept)

@@ -324,11 +324,11 @@ def feed(chunks: list[bytes], *, ends: bool, hurries: bool = False) -> tuple[byt
         for chunk in chunks:
             if not wire.closed:
                 connection.data_received(chunk)
-            while connection._turn is not None and not wire.closed and not hurries:
+            while connection._next_turn is not None and not wire.closed and not hurries:
                 await asyncio.sleep(0)
         if ends and not wire.closed:
             connection.eof_received()
-            while connection._turn is not None:
+            while connection._next_turn is not None:
                 await asyncio.sleep(0)
         connection.connection_lost(None)
         assert lost == [connection]
