@@ -43,16 +43,20 @@ class PutSchedule(Command[SchedulerState, int], tag="PutSchedule"):
         name = self.schedule.name
         old = state.cursors.get(name)
         old_schedule = state.schedule(name)
-        if self.expected_revision not in (None, old.revision if old else 0):
+        revision = old.revision if old else 0
+        if self.expected_revision not in (None, revision):
             reason = "was changed concurrently" if self.expected_revision else "already exists"
             raise CommandRefused("Conflict", f"schedule {name!r} {reason}")
         if old is not None and self.expected_due_ms not in (None, old.due_ms):
             raise CommandRefused("Conflict", f"schedule {name!r} started a run concurrently")
         if "/" in name:
-            state.require_group(name.partition("/")[0])
+            group_name, _, _ = name.partition("/")
+            state.require_group(group_name)
         if old is None and len(state.cursors) >= SCHEDULES_MAX:
             raise CommandRefused("LimitExceeded", f"there are already {SCHEDULES_MAX} schedules")
-        due_ms = old.due_ms if old and old_schedule and schedule.has_same_timing(old_schedule) else self.due_ms
+        due_ms = self.due_ms
+        if old and old_schedule and schedule.has_same_timing(old_schedule):
+            due_ms = old.due_ms
         state.put(SCHEDULE + name.encode(), encode_record(schedule))
         state.cursors[name] = Cursor(
             revision=state.sequence,
@@ -120,7 +124,8 @@ class StartManualRun(Command[SchedulerState, None], tag="StartManualRun"):
     def apply(self, state: SchedulerState) -> None:
         name = self.run.schedule
         cursor = state.require_cursor(name)
-        if not state.has_capacity(name) or (cursor.overlap == "skip" and name in state.pending):
+        would_be_skipped = cursor.overlap == "skip" and name in state.pending
+        if would_be_skipped or not state.has_capacity(name):
             raise CommandRefused("Conflict", f"schedule {name!r} has pending runs; retry when they have finished")
         state.save_run(self.run)
         state.save_cursor(name)
@@ -134,7 +139,10 @@ class RecordAttempts(Command[SchedulerState, None], tag="RecordAttempts"):
     def apply(self, state: SchedulerState) -> None:
         for run in self.runs:
             old = state.pending_run(run.id)
-            if old and run.attempts + run.dead_letter_attempts == old.attempts + old.dead_letter_attempts + 1:
+            if old is None:
+                continue
+            recorded_attempts = old.attempts + old.dead_letter_attempts
+            if run.attempts + run.dead_letter_attempts == recorded_attempts + 1:
                 state.save_run(run)
                 state.save_cursor(run.schedule)
 
@@ -175,11 +183,13 @@ class DeleteGroup(Command[SchedulerState, bool], tag="DeleteGroup"):
     """The creation time that the group must have, so that a deletion does not continue in a new group of its name."""
 
     def apply(self, state: SchedulerState) -> bool:
-        if self.expected_created_ms not in (state.require_group(self.name).created_ms, None):
+        group = state.require_group(self.name)
+        if self.expected_created_ms not in (None, group.created_ms):
             raise CommandRefused("NotFound", f"schedule group {self.name!r} was deleted and created again")
-        keys = [key for key, _ in islice(state.scan_prefix(SCHEDULE + f"{self.name}/".encode()), DELETE_BATCH_MAX)]
+        records = state.scan_prefix(SCHEDULE + f"{self.name}/".encode())
+        keys = [key for key, _ in islice(records, DELETE_BATCH_MAX)]
         for key in keys:
-            state.delete_schedule(key[1:].decode())
+            state.delete_schedule(key.removeprefix(SCHEDULE).decode())
         if len(keys) < DELETE_BATCH_MAX:
             del state.groups[self.name]
             state.delete(GROUP + self.name.encode())

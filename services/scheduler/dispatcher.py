@@ -104,8 +104,11 @@ class Dispatcher:
     async def _wait_for_deadline(self, heap: DeadlineHeap[str], wakeup: asyncio.Event) -> None:
         wakeup.clear()
         deadline_ms = heap.next_deadline()
-        wait_s = None if deadline_ms is None else min(WAIT_S_MAX, (deadline_ms - self._now_ms()) / 1000)
-        if wait_s is not None and wait_s <= 0:
+        if deadline_ms is None:
+            await wait_for_event(wakeup, None)
+            return
+        wait_s = min(WAIT_S_MAX, (deadline_ms - self._now_ms()) / 1000)
+        if wait_s <= 0:
             await asyncio.sleep(0)
         else:
             await wait_for_event(wakeup, wait_s)
@@ -121,7 +124,8 @@ class Dispatcher:
                 continue
             next_batch_s = loop.time() + START_PAUSE_S
             try:
-                await self._replicas.propose(StartRuns([self._decide(name, now_ms) for name in names], now_ms))
+                decisions = [self._decide(name, now_ms) for name in names]
+                await self._replicas.propose(StartRuns(decisions, now_ms))
             except ReplicaError:
                 await asyncio.sleep(RETRY_PAUSE_S)
             finally:
@@ -185,7 +189,8 @@ class Dispatcher:
         if run.exhausted:
             target = schedule.dead_letter
             run = replace(run, dead_letter_attempts=run.dead_letter_attempts + 1)
-            headers.append(("Orrery-Error", ascii(run.error)[1:-1]))
+            escaped_error = ascii(run.error)[1:-1]  # The slice removes the quotes.
+            headers.append(("Orrery-Error", escaped_error))
             if schedule.eventbridge:
                 headers += dead_letter_attributes(schedule, run)
         else:
@@ -203,6 +208,7 @@ class Dispatcher:
         # A schedule that was deleted and created again can repeat a run ID, which a queue must not drop.
         cursor = self._state.cursors[schedule.name]
         deduplication_id = f"{run.id}/{cursor.created_ms}"
+        # This failure remains if an unexpected exception occurs, which `job_item` reports and suppresses.
         failure: DeliveryFailed | None = DeliveryFailed("internal error; see the scheduler's log", retryable=True)
         with job_item("dispatcher", f"run {run.id}"):
             try:
@@ -229,7 +235,8 @@ class Dispatcher:
                 failure = error
         if failure is not None:
             result = after_failure(run, schedule, failure, self._now_ms(), self._random)
-            if result.state == "failed" or result.exhausted != run.exhausted:
+            is_newly_exhausted = result.exhausted != run.exhausted
+            if result.state == "failed" or is_newly_exhausted:
                 _log.warning("a run failed", extra={"run": run.id, "target": repr(target), "reason": str(failure)})
             return result
         return replace(run, state="dead-lettered" if run.exhausted else "succeeded", time_ms=self._now_ms())
@@ -253,7 +260,7 @@ class Dispatcher:
                 del self._results[: len(batch)]
             if not self._results:
                 self._has_results.clear()
-            elif self._results[0] is batch[0]:
+            elif self._results[0] is batch[0]:  # The proposal failed.
                 await asyncio.sleep(RETRY_PAUSE_S)
 
 
@@ -262,15 +269,17 @@ def after_failure(run: Run, schedule: Schedule, failure: DeliveryFailed, now_ms:
     if run.exhausted:
         attempts_max = MISSING_DEAD_LETTER_ATTEMPTS_MAX if failure.is_target_missing else DEAD_LETTER_ATTEMPTS_MAX
         attempts = run.dead_letter_attempts
-        retries = run.dead_letter_attempts < attempts_max
+        has_attempts_left = run.dead_letter_attempts < attempts_max
     else:
         age_ms = now_ms - run.due_ms
         is_too_old = schedule.age_s_max > 0 and age_ms > schedule.age_s_max * 1000
         attempts = run.attempts
-        retries = run.attempts < schedule.attempts_max and not is_too_old
+        has_attempts_left = run.attempts < schedule.attempts_max and not is_too_old
         run = replace(run, error=str(failure))
-    if retries and (failure.retryable or (run.exhausted and failure.is_target_missing)):
-        return replace(run, time_ms=now_ms + int(BACKOFF.delay_s(attempts - 1, random) * 1000))
+    is_dead_letter_target_missing = run.exhausted and failure.is_target_missing
+    if has_attempts_left and (failure.retryable or is_dead_letter_target_missing):
+        delay_ms = int(BACKOFF.delay_s(attempts - 1, random) * 1000)
+        return replace(run, time_ms=now_ms + delay_ms)
     if run.exhausted:
         return replace(run, state="failed", error=f"{run.error}; dead letter: {failure}", time_ms=now_ms)
     if schedule.dead_letter is not None:

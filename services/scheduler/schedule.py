@@ -98,7 +98,9 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
             for attribute, value in values.items():
                 body = body.replace(f"<aws.scheduler.{attribute}>", value)
         rendered = body.encode()
-        return self.body.encode() if run.exhausted and len(rendered) > DEAD_LETTER_BYTES_MAX else rendered
+        if run.exhausted and len(rendered) > DEAD_LETTER_BYTES_MAX:
+            return self.body.encode()
+        return rendered
 
     def has_same_timing(self, other: "Schedule") -> bool:
         fields = ("expression", "time_zone", "start_ms", "end_ms", "paused")
@@ -115,18 +117,39 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
         if self.paused:
             return NEVER
         old, next_ms, last_ms, started_ms = previous or Progress(self, NEVER, NEVER)
-        if isinstance(timing, OneTime) and (self.expression != old.expression or (old.paused and not resuming)):
+        has_same_expression = self.expression == old.expression
+        is_enabled_by_update = old.paused and not resuming
+        if isinstance(timing, OneTime) and (not has_same_expression or is_enabled_by_update):
             due_ms = self.due_after(self.start_ms - 1, 0)
             # Without `started_ms`, manual runs may have displaced the run of this expression from the history.
-            may_have_run = self.expression == old.expression and not started_ms and due_ms <= last_ms
-            return NEVER if due_ms in started_ms or may_have_run else due_ms
-        backfills = isinstance(timing, OneTime) or (self.missed == "all" and self.start_ms > 0 and not last_ms)
-        earliest_ms = 0 if backfills and not resuming else min(now_ms, next_ms or now_ms)
-        delay_ms = timing.interval_ms if isinstance(timing, Interval) and not timing.starts_immediately else 0
+            may_have_run = has_same_expression and not started_ms and due_ms <= last_ms
+            if due_ms in started_ms or may_have_run:
+                return NEVER
+            return due_ms
+
+        catches_up_from_start = self.missed == "all" and self.start_ms > 0 and not last_ms
+        backfills = isinstance(timing, OneTime) or catches_up_from_start
+        if backfills and not resuming:
+            earliest_ms = 0
+        elif next_ms:
+            earliest_ms = min(now_ms, next_ms)
+        else:
+            earliest_ms = now_ms
+
+        # The anchor is the time from which intervals are counted.
         phase_ms = next_ms or last_ms  # A paused or ended schedule has no next due time.
-        keeps_phase = phase_ms and (old.expression, old.start_ms) == (self.expression, self.start_ms)
-        anchor_ms = self.start_ms or (phase_ms if keeps_phase else now_ms + delay_ms)
-        return self.due_after(max(self.start_ms - 1, earliest_ms - 1, last_ms), anchor_ms)
+        if self.start_ms:
+            anchor_ms = self.start_ms
+        elif phase_ms and has_same_expression and not old.start_ms:
+            anchor_ms = phase_ms
+        elif isinstance(timing, Interval) and not timing.starts_immediately:
+            anchor_ms = now_ms + timing.interval_ms
+        else:
+            anchor_ms = now_ms
+
+        # `due_after` excludes its bound, and a run may be due at exactly `start_ms` or `earliest_ms`.
+        after_ms = max(self.start_ms - 1, earliest_ms - 1, last_ms)
+        return self.due_after(after_ms, anchor_ms)
 
     def due_after(self, after_ms: int, anchor_ms: int) -> int:
         """Returns the first due time after `after_ms`, or NEVER. Intervals are counted from `anchor_ms`."""
@@ -137,7 +160,9 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
         """Applies the policy for missed runs. Returns whether the run at `due_ms` starts, and the next due time."""
         if self.missed == "all" or now_ms - due_ms <= MISSED_AFTER_MS:
             return True, self.due_after(due_ms, due_ms)
-        return self.missed == "once", self.due_after(now_ms - MISSED_AFTER_MS - 1, due_ms)
+        # The run is missed. Later missed runs are skipped, and `once` starts this one in their place.
+        last_missed_ms = now_ms - MISSED_AFTER_MS - 1
+        return self.missed == "once", self.due_after(last_missed_ms, due_ms)
 
 
 class Progress(NamedTuple):
@@ -182,5 +207,6 @@ def run_id(schedule: str, due_ms: int) -> str:
 
 def validate_name(name: str) -> None:
     """Raises ValueError unless `name` is NAME or GROUP/NAME."""
-    if not all(NAME.fullmatch(part) for part in name.split("/", 1)) or name.startswith("default/"):
+    has_valid_parts = all(NAME.fullmatch(part) for part in name.split("/", 1))
+    if not has_valid_parts or name.startswith("default/"):
         raise ValueError("a schedule name has 1 to 64 letters, digits, dots, hyphens and underscores")

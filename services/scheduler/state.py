@@ -43,6 +43,7 @@ class Cursor(Struct, array_like=True, gc=False):
     revision: int
     """The log index of the schedule's last change."""
     due_ms: int
+    """The next due time, or 0 if the schedule is paused or has ended."""
     overlap: Overlap
     delete_when_done: bool
     finished_runs: int
@@ -140,17 +141,20 @@ class SchedulerState(RecordState):
 
     def has_capacity(self, name: str) -> bool:
         """Returns whether a schedule may have another pending run."""
-        return len(self.pending.get(name, ())) < (1 if self.cursors[name].overlap == "wait" else PENDING_RUNS_MAX)
+        runs_max = 1 if self.cursors[name].overlap == "wait" else PENDING_RUNS_MAX
+        return len(self.pending.get(name, ())) < runs_max
 
     def pending_run(self, run_id: str) -> Run | None:
-        return self.pending.get(run_id.partition("@")[0], {}).get(run_id)
+        name, _, _ = run_id.partition("@")
+        return self.pending.get(name, {}).get(run_id)
 
     # For commands
 
     def save_cursor(self, name: str) -> None:
         """Stores a changed cursor, or deletes the schedule if it has ended and asks for deletion."""
         cursor = self.cursors[name]
-        if cursor.delete_when_done and cursor.finished_runs and not cursor.due_ms and name not in self.pending:
+        has_ended = cursor.finished_runs > 0 and not cursor.due_ms
+        if cursor.delete_when_done and has_ended and name not in self.pending:
             self.delete_schedule(name)
         else:
             self.put(CURSOR + name.encode(), encode_record(cursor))
@@ -167,7 +171,8 @@ class SchedulerState(RecordState):
             return
         self._delete_pending_run(name, run.id)
         cursor = self.cursors[name]
-        self.put(_history_prefix(name) + bytes([cursor.finished_runs % HISTORY_RUNS]), encode_record(run))
+        slot = cursor.finished_runs % HISTORY_RUNS
+        self.put(_history_prefix(name) + bytes([slot]), encode_record(run))
         cursor.finished_runs += 1
 
     def delete_schedule(self, name: str) -> None:

@@ -71,8 +71,10 @@ class ScheduleStore:
     async def put(self, schedule: Schedule, expected_revision: int | None = None) -> int:
         """Creates or replaces a schedule, and returns its next due time."""
         schedule.validate()
-        if schedule.has_sns_target and not await self._is_supported(SNS_TARGETS):
-            raise ValueError("SNS targets are available once all members of the scheduler have been upgraded")
+        if schedule.has_sns_target:
+            is_supported = await self._is_supported(SNS_TARGETS)
+            if not is_supported:
+                raise ValueError("SNS targets are available once all members of the scheduler have been upgraded")
         self.require_free_space()
         return await self._replace(schedule, expected_revision)
 
@@ -95,7 +97,8 @@ class ScheduleStore:
             expected_due_ms = None
             stored = schedule
             if previous:
-                if checks_due_time and not schedule.paused and not schedule.has_same_timing(previous.schedule):
+                needs_new_due_time = not schedule.paused and not schedule.has_same_timing(previous.schedule)
+                if checks_due_time and needs_new_due_time:
                     expected_due_ms = previous.next_due_ms
                 stored = replace(schedule, region=previous.schedule.region)
             first_due_ms = schedule.first_due_ms(now_ms, previous, resuming=resuming)
@@ -111,7 +114,7 @@ class ScheduleStore:
         cursor = state.require_cursor(name)
         schedule = state.schedule(name)
         assert schedule is not None, "every cursor has a schedule"
-        return schedule, replace(cursor)
+        return schedule, replace(cursor)  # A copy, because commands change the cursor in place.
 
     async def page(
         self, prefix: str, start: str, limit: int, ranges: Sequence[tuple[bytes, bytes]] = ((b"", b""),)
@@ -122,10 +125,15 @@ class ScheduleStore:
         """
         state = await self.read()
         limit = min(limit or PAGE_SCHEDULES_MAX, PAGE_SCHEDULES_MAX)
-        first = max(prefix.encode(), start.encode())
-        last = prefix.encode() + b"\xff"
-        bounds = ((max(low, first), min(high or last, last)) for low, high in ranges)
-        scans = (state.scan(SCHEDULE + low, SCHEDULE + high) for low, high in bounds if low < high)
+        scan_start = max(prefix.encode(), start.encode())
+        scan_end = prefix.encode() + b"\xff"
+        bounds = []
+        for range_start, range_end in ranges:
+            low = max(range_start, scan_start)
+            high = min(range_end, scan_end) if range_end else scan_end
+            if low < high:
+                bounds.append((low, high))
+        scans = (state.scan(SCHEDULE + low, SCHEDULE + high) for low, high in bounds)
         rows = islice(chain.from_iterable(scans), limit + 1)
         schedules = [decode_record(value, Schedule) for _, value in rows]
         next_name = ""

@@ -23,7 +23,7 @@ NEVER = 0
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _MILLISECOND = timedelta(milliseconds=1)
-_RATE = re.compile(r"([0-9]{1,9}) (minute|hour|day)s?")
+_RATE = re.compile(r"(?P<count>[0-9]{1,9}) (?P<unit>minute|hour|day)s?")
 _UNITS_MS = {"minute": 60_000, "hour": 3_600_000, "day": 86_400_000}
 _ALIASES = {
     "@hourly": "0 * * * *",
@@ -53,7 +53,8 @@ class Interval:
 
     def next_after(self, after_ms: int, anchor_ms: int) -> int:
         """Returns the first time after `after_ms` in the series that starts at `anchor_ms`."""
-        return anchor_ms + max(0, (after_ms - anchor_ms) // self.interval_ms + 1) * self.interval_ms
+        intervals = max(0, (after_ms - anchor_ms) // self.interval_ms + 1)
+        return anchor_ms + intervals * self.interval_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,15 +64,18 @@ class Calendar:
     cron: Cron
     zone: tzinfo
     runs_after_gap: bool = False
+    """Whether a local time that is skipped when clocks go forward runs at the end of the gap."""
     repeats: bool = False
+    """Whether a local time that is repeated when clocks go back runs both times."""
 
     def next_after(self, after_ms: int, anchor_ms: int) -> int:
         """Returns the first due time after `after_ms`, or NEVER."""
         start = datetime.fromtimestamp(after_ms // 1000, self.zone)
         if self.repeats:
             # In the first pass through a repeated hour, its earlier local times are still to come.
-            start -= timedelta(milliseconds=_epoch_ms(start.replace(fold=1)) - _epoch_ms(start))
-        repeated_ms = NEVER
+            repetition_ms = _epoch_ms(start.replace(fold=1)) - _epoch_ms(start)
+            start -= timedelta(milliseconds=repetition_ms)
+        repeated_ms = NEVER  # The earliest second occurrence of a repeated local time that is after `after_ms`.
         for match in self.cron.matches_from(start):
             local = match.replace(tzinfo=self.zone)
             first_ms = _epoch_ms(local)
@@ -83,9 +87,9 @@ class Calendar:
                     local += timedelta(minutes=1)
                 first_ms = _epoch_ms(local)
             if first_ms > after_ms:
-                return min(first_ms, repeated_ms or first_ms)
-            if self.repeats and second_ms > after_ms:
-                repeated_ms = repeated_ms or second_ms
+                return first_ms if repeated_ms == NEVER else min(first_ms, repeated_ms)
+            if self.repeats and second_ms > after_ms and repeated_ms == NEVER:
+                repeated_ms = second_ms
         return repeated_ms
 
 
@@ -99,7 +103,10 @@ def parse_timing(expression: str, time_zone: str) -> Timing:
         raise ValueError(f"the expression is longer than {EXPRESSION_CHARACTERS_MAX} characters")
     zone = load_zone(time_zone)
     text = expression.strip()
-    function, _, argument = text[:-1].partition("(") if text.endswith(")") else text.partition(" ")
+    if text.endswith(")"):
+        function, _, argument = text.removesuffix(")").partition("(")
+    else:
+        function, _, argument = text.partition(" ")
     if function == "at":
         return OneTime(parse_time(argument.strip(), zone))
     if function == "every":
@@ -108,14 +115,16 @@ def parse_timing(expression: str, time_zone: str) -> Timing:
             raise ValueError("the interval must be at least 1s")
         return Interval(interval_ms, starts_immediately=False)
     if function == "rate":
-        if (rate := _RATE.fullmatch(argument.strip())) is None or int(rate[1]) == 0:
+        rate = _RATE.fullmatch(argument.strip())
+        if rate is None or int(rate["count"]) == 0:
             raise ValueError("a rate is a positive number of minutes, hours or days, such as rate(5 minutes)")
-        return Interval(int(rate[1]) * _UNITS_MS[rate[2]], starts_immediately=True)
+        return Interval(int(rate["count"]) * _UNITS_MS[rate["unit"]], starts_immediately=True)
     if function == "cron":
         return Calendar(parse_aws_cron(argument), zone)
     text = _ALIASES.get(text, text)
     cron = parse_unix_cron(text)
-    has_wildcard = any(field.startswith("*") for field in text.split()[:2])
+    minute_and_hour = text.split()[:2]
+    has_wildcard = any(field.startswith("*") for field in minute_and_hour)
     return Calendar(cron, zone, runs_after_gap=not has_wildcard, repeats=has_wildcard)
 
 
@@ -140,8 +149,11 @@ def parse_time(text: str, zone: tzinfo) -> int:
 
 def format_time(time_ms: int) -> str:
     """Formats a time as RFC 3339 in UTC, with milliseconds unless they are zero. Returns an empty string for NEVER."""
+    if time_ms == NEVER:
+        return ""
     precision = "milliseconds" if time_ms % 1000 else "seconds"
-    return (_EPOCH + time_ms * _MILLISECOND).isoformat(timespec=precision)[:-6] + "Z" if time_ms else ""
+    time = _EPOCH + time_ms * _MILLISECOND
+    return time.isoformat(timespec=precision).removesuffix("+00:00") + "Z"
 
 
 def _epoch_ms(time: datetime) -> int:

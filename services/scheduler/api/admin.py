@@ -45,7 +45,8 @@ class SchedulerApi:
             return behavior
 
         async def check_targets(request: pb.Schedule, context: Any) -> object:
-            targets = [target for each in (request.target, request.dead_letter) if (target := _parse_target(each))]
+            parsed = (_parse_target(request.target), _parse_target(request.dead_letter))
+            targets = [target for target in parsed if target is not None]
             try:
                 require_send(self._access, context.principal, targets)
             except TargetDenied as error:
@@ -67,7 +68,8 @@ class SchedulerApi:
 
     async def put(self, request: pb.Schedule) -> pb.Schedule:
         schedule = _parse_schedule(request)
-        return _schedule_message(schedule, await self._store.put(schedule))
+        due_ms = await self._store.put(schedule)
+        return _schedule_message(schedule, due_ms)
 
     async def get(self, request: pb.ScheduleRequest) -> pb.Schedule:
         schedule, cursor = await self._store.get(request.name)
@@ -84,10 +86,12 @@ class SchedulerApi:
         return pb.DeleteScheduleResponse()
 
     async def pause(self, request: pb.ScheduleRequest) -> pb.Schedule:
-        return _schedule_message(*await self._store.set_paused(request.name, paused=True))
+        schedule, due_ms = await self._store.set_paused(request.name, paused=True)
+        return _schedule_message(schedule, due_ms)
 
     async def resume(self, request: pb.ScheduleRequest) -> pb.Schedule:
-        return _schedule_message(*await self._store.set_paused(request.name, paused=False))
+        schedule, due_ms = await self._store.set_paused(request.name, paused=False)
+        return _schedule_message(schedule, due_ms)
 
     async def run_now(self, request: pb.ScheduleRequest) -> pb.Run:
         return _run_message(await self._store.run_now(request.name))
@@ -112,6 +116,9 @@ def _parse_schedule(message: pb.Schedule) -> Schedule:
     target = _parse_target(message.target)
     if target is None:
         raise ValueError("a schedule needs an http, queue, topic or sns target")
+    # A limit of 0 is unset, and leaves the default of `Schedule`.
+    requested_limits: dict[str, Any] = {"timeout_s": message.timeout_s, "attempts_max": message.attempts_max}
+    limits = {field: value for field, value in requested_limits.items() if value}
     return Schedule(
         message.name,
         message.expression,
@@ -126,7 +133,7 @@ def _parse_schedule(message: pb.Schedule) -> Schedule:
         missed=_parse_policy("missed", message.missed, get_args(Missed)),
         dead_letter=_parse_target(message.dead_letter),
         delete_when_done=message.delete_when_done,
-        **{field: value for field in ("timeout_s", "attempts_max") if (value := getattr(message, field))},
+        **limits,
     )
 
 
@@ -168,12 +175,13 @@ def _target_message(target: Target | None) -> pb.Target | None:
 
 
 def _schedule_message(schedule: Schedule, due_ms: int, *, with_body: bool = True) -> pb.Schedule:
+    shows_body = with_body and not isinstance(schedule.target, HttpTarget)
     return pb.Schedule(
         name=schedule.name,
         expression=schedule.expression,
         time_zone=schedule.time_zone,
         target=_target_message(schedule.target),
-        body=schedule.body if with_body and not isinstance(schedule.target, HttpTarget) else "",
+        body=schedule.body if shows_body else "",
         description=schedule.description,
         start_time=format_time(schedule.start_ms),
         end_time=format_time(schedule.end_ms),

@@ -59,7 +59,7 @@ class _Call(NamedTuple):
         """Returns the name of the requested group, if the caller may perform `action` on `GROUP/`."""
         if from_arn and ":schedule-group/" not in self.resource:
             raise ValueError("ResourceArn must be the ARN of a schedule group")
-        name = _checked_name(self.resource.partition(":schedule-group/")[2] if from_arn else self.resource)
+        name = _checked_name(_group_of_arn(self.resource) if from_arn else self.resource)
         self.caller.require(action, f"{name}/")
         return name
 
@@ -68,27 +68,36 @@ class _Call(NamedTuple):
         http = self.caller.http
         if not http.path.startswith("/schedules/"):
             is_arn = http.path.startswith("/tags/")
-            group = self.resource.partition(":schedule-group/")[2] if is_arn else self.resource
-            return f"{group}/" if (group := group or self.parameter("ScheduleGroup")) else ""
+            group = _group_of_arn(self.resource) if is_arn else self.resource
+            group = group or self.parameter("ScheduleGroup")
+            return f"{group}/" if group else ""
         group = ""
         if http.method in ("POST", "PUT"):
             with suppress(AwsError):
                 named = parse_json_body(http.body).get("GroupName")
                 if isinstance(named, str):
                     group = named
-        return self.resource and shapes.qualified_name(
-            group or self.parameter("groupName", DEFAULT_GROUP), self.resource
-        )
+        if not self.resource:
+            return ""
+        group = group or self.parameter("groupName", DEFAULT_GROUP)
+        return shapes.qualified_name(group, self.resource)
 
     def page_size(self) -> int:
         text = self.parameter("MaxResults", str(PAGE_SCHEDULES_MAX))
-        if not (text.isascii() and text.isdigit() and len(text) <= 3 and 1 <= int(text) <= PAGE_SCHEDULES_MAX):
+        is_small_number = text.isascii() and text.isdigit() and len(text) <= 3
+        if not is_small_number or not 1 <= int(text) <= PAGE_SCHEDULES_MAX:
             raise ValueError(f"MaxResults must be from 1 to {PAGE_SCHEDULES_MAX}")
         return int(text)
 
     def shortened_length(self, length: int) -> int | None:
         """Returns the number of entries that the fault `partial` leaves in a page, or None if it stays whole."""
         return shortened_page_length(self.caller, length, may_be_empty=not self.parameter("NextToken"))
+
+
+def _group_of_arn(arn: str) -> str:
+    """Returns the name in the ARN of a schedule group, or an empty string for any other text."""
+    _, _, name = arn.partition(":schedule-group/")
+    return name
 
 
 def _checked_name(name: str) -> str:
@@ -134,7 +143,8 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
         if request.operation is self.unknown:
             raise AwsError("UnknownOperationException", "The method and path name no operation.", 404)
         http = request.http
-        call = _Call(request, http.path[1:].partition("/")[2], parse_form(http.query), signing_region(http))
+        _, _, resource = http.path[1:].partition("/")
+        call = _Call(request, resource, parse_form(http.query), signing_region(http))
         if self.protocol.pipeline.is_active:
             request.add_resource(call.named_resource())
         return call
@@ -164,7 +174,8 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
             # A retry has the same input, including the client token.
             if error.code != "Conflict" or not shape.client_token:
                 raise
-            if replace((await self._store.get(name))[0], region=region) != schedule:
+            existing, _ = await self._store.get(name)
+            if replace(existing, region=region) != schedule:
                 raise
         return {"ScheduleArn": shapes.schedule_arn(call.region, name)}
 
@@ -203,16 +214,21 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
         scanned_prefix = shapes.qualified_name(group, prefix) if group else ""
         readable = call.caller.permitted_ranges("read")
         page, token = await self._store.page(scanned_prefix, call.parameter("NextToken"), call.page_size(), readable)
-        items = [shapes.schedule_summary(*each, call.region) for each in page]
-        selected = [
-            item
-            for item in items
-            if item["Name"].startswith(prefix) and group in ("", item["GroupName"]) and state in ("", item["State"])
-        ]
-        if (length := call.shortened_length(len(selected))) is not None:
-            token = shapes.qualified_name(selected[length]["GroupName"], selected[length]["Name"])
+        items = [shapes.schedule_summary(schedule, cursor, call.region) for schedule, cursor in page]
+        selected = [item for item in items if item["Name"].startswith(prefix)]
+        if group:
+            selected = [item for item in selected if item["GroupName"] == group]
+        if state:
+            selected = [item for item in selected if item["State"] == state]
+        length = call.shortened_length(len(selected))
+        if length is not None:
+            first_omitted = selected[length]
+            token = shapes.qualified_name(first_omitted["GroupName"], first_omitted["Name"])
             del selected[length:]
-        return {"Schedules": selected, **({"NextToken": token} if token else {})}
+        output: Output = {"Schedules": selected}
+        if token:
+            output["NextToken"] = token
+        return output
 
     async def _find_group(self, name: str) -> Group:
         return (await self._store.read()).require_group(name)
@@ -231,7 +247,8 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
         return shapes.group_output(await self._find_group(call.group_name("read")), call.region)
 
     async def _delete_group(self, call: _Call) -> Output:
-        if (name := call.group_name("write")) == DEFAULT_GROUP:
+        name = call.group_name("write")
+        if name == DEFAULT_GROUP:
             raise ValueError("the default schedule group cannot be deleted")
         prefix = f"{name}/".encode()
         if call.caller.denies("write", (prefix, prefix + b"\xff")):
@@ -246,10 +263,14 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
         groups = (await self._store.read()).groups
         names = [name for name in sorted(groups) if name.startswith(prefix) and name >= start]
         names = [name for name in names if call.caller.allows("read", f"{name}/")]
-        if (length := call.shortened_length(min(size, len(names)))) is not None:
+        length = call.shortened_length(min(size, len(names)))
+        if length is not None:
             size = length
         items = [shapes.group_output(groups[name], call.region) for name in names[:size]]
-        return {"ScheduleGroups": items, **({"NextToken": names[size]} if len(names) > size else {})}
+        output: Output = {"ScheduleGroups": items}
+        if len(names) > size:
+            output["NextToken"] = names[size]
+        return output
 
     async def _list_tags(self, call: _Call) -> Output:
         group = await self._find_group(call.group_name("read", from_arn=True))
@@ -257,10 +278,12 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
 
     async def _tag(self, call: _Call) -> Output:
         tags = {tag.key: tag.value for tag in call.input(shapes.TagsInput).tags}
-        await self._store.replicas.propose(TagGroup(call.group_name("write", from_arn=True), tags, []))
+        name = call.group_name("write", from_arn=True)
+        await self._store.replicas.propose(TagGroup(name, added=tags, removed=[]))
         return {}
 
     async def _untag(self, call: _Call) -> Output:
         keys = [value for name, value in call.query if name == "TagKeys"]
-        await self._store.replicas.propose(TagGroup(call.group_name("write", from_arn=True), {}, keys))
+        group_name = call.group_name("write", from_arn=True)
+        await self._store.replicas.propose(TagGroup(group_name, added={}, removed=keys))
         return {}

@@ -125,9 +125,12 @@ def parse_schedule(name: str, shape: ScheduleInput, region: str) -> Schedule:
     window = shape.flexible_time_window
     if not expression.startswith(("at(", "rate(", "cron(")):
         raise ValueError("ScheduleExpression must be at(...), rate(...) or cron(...)")
-    if (window.mode == "FLEXIBLE") != (window.maximum_window_in_minutes is not None):
+    is_flexible = window.mode == "FLEXIBLE"
+    has_window = window.maximum_window_in_minutes is not None
+    if is_flexible != has_window:
         raise ValueError("MaximumWindowInMinutes is required for the mode FLEXIBLE, and not allowed for OFF")
-    retries = target.retry_policy = target.retry_policy or _RetryPolicy()
+    retries = target.retry_policy or _RetryPolicy()
+    target.retry_policy = retries  # The stored input, which GetSchedule returns, includes the default policy.
     dead_letter_arn = target.dead_letter_config.arn if target.dead_letter_config else None
     is_recurring = not expression.startswith("at(")
     message_group = target.sqs_parameters.message_group_id if target.sqs_parameters else ""
@@ -167,7 +170,8 @@ def _parse_send_message(text: str) -> tuple[Target, str]:
         raise ValueError(
             f"Input must be JSON with QueueUrl, MessageBody and optionally MessageGroupId: {error}"
         ) from None
-    return QueueTarget(request.queue_url.rpartition("/")[2], request.message_group_id), request.message_body
+    _, _, queue_name = request.queue_url.rpartition("/")
+    return QueueTarget(queue_name, request.message_group_id), request.message_body
 
 
 def _parse_publish(text: str) -> tuple[Target, str]:
@@ -189,7 +193,8 @@ def _parse_target(text: str, message_group: str = "", key: str = "") -> Target:
             "a target must be the ARN of an SQS queue, of a Kinesis stream that names a topic or, except for dead"
             " letters, of an SNS topic"
         )
-    return QueueTarget(match[2], message_group) if match[1] == "sqs" else TopicTarget(match[2], key)
+    service, name = match.groups()
+    return QueueTarget(name, message_group) if service == "sqs" else TopicTarget(name, key)
 
 
 def stored_input(schedule: Schedule) -> dict[str, Any]:
@@ -207,19 +212,22 @@ def stored_input(schedule: Schedule) -> dict[str, Any]:
 def dead_letter_attributes(schedule: Schedule, run: Run) -> list[tuple[str, str]]:
     """Returns the message attributes of a dead letter, for a schedule from the EventBridge API."""
     target_arn = stored_input(schedule)["Target"]["Arn"]
-    missing: dict[type, str] = {QueueTarget: "AWS.SimpleQueueService.NonExistentQueue", SnsTarget: "NotFound"}
+    not_found_codes: dict[type, str] = {QueueTarget: "AWS.SimpleQueueService.NonExistentQueue", SnsTarget: "NotFound"}
     codes = {
-        "NOT_FOUND": missing.get(type(schedule.target), "ResourceNotFoundException"),
+        "NOT_FOUND": not_found_codes.get(type(schedule.target), "ResourceNotFoundException"),
         "INVALID_ARGUMENT": "InvalidParameterValue",
         "PERMISSION_DENIED": "AccessDenied",
     }
+    status, _, _ = run.error.partition(":")
+    # An ARN has the form arn:PARTITION:SERVICE:REGION:...
+    region = schedule.region or target_arn.split(":")[3] or AWS_REGION
     return [
-        ("ERROR_CODE", codes.get(run.error.partition(":")[0], "ServiceUnavailable")),
+        ("ERROR_CODE", codes.get(status, "ServiceUnavailable")),
         ("ERROR_MESSAGE", run.error),
         ("EXECUTION_ID", run.id),
         ("RETRY_ATTEMPTS", str(run.attempts - 1)),
         ("SCHEDULED_TIME", format_time(run.due_ms // 1000 * 1000)),
-        ("SCHEDULE_ARN", schedule_arn(schedule.region or target_arn.split(":")[3] or AWS_REGION, schedule.name)),
+        ("SCHEDULE_ARN", schedule_arn(region, schedule.name)),
         ("TARGET_ARN", target_arn),
     ]
 

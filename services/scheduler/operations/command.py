@@ -66,16 +66,25 @@ def run(action: str, name: str, data_dir: str, *, json: bool, **options: Any) ->
         result = []
         token = ""
         while True:
-            page = request_blocking("scheduler", data_dir, f"{PATH}?{urlencode({'prefix': name, 'page_token': token})}")
+            query = urlencode({"prefix": name, "page_token": token})
+            page = request_blocking("scheduler", data_dir, f"{PATH}?{query}")
             result += page["schedules"]
-            if not (token := page["next_page_token"]):
+            token = page["next_page_token"]
+            if not token:
                 break
     elif action == "add":
         result = request_blocking("scheduler", data_dir, path, _schedule_json(options), "PUT")
     else:
         method, suffix, _ = _ACTIONS[action]
-        result = request_blocking("scheduler", data_dir, path + suffix, {} if method == "POST" else None, method)
-        result = result["runs"] if action == "runs" else result
+        body: dict[str, object] | None = {} if method == "POST" else None
+        result = request_blocking("scheduler", data_dir, path + suffix, body, method)
+        if action == "runs":
+            result = result["runs"]
+    _print_result(action, name, result, json=json)
+    return 0
+
+
+def _print_result(action: str, name: str, result: Any, *, json: bool) -> None:
     if json or action == "show":
         print(dumps(result, indent=None if json else 2))
     elif action == "list":
@@ -86,15 +95,17 @@ def run(action: str, name: str, data_dir: str, *, json: bool, **options: Any) ->
             "next": "next",
             "target": "target_summary",
         }
-        _print_table([each | {"next": _next_run(each)} for each in result], columns, "there are no schedules")
+        schedules = [schedule | {"next": _next_run(schedule)} for schedule in result]
+        _print_table(schedules, columns, "there are no schedules")
     elif action == "runs":
         columns = {"due": "due_time", "state": "state", "attempts": "attempts", "error": "error"}
         _print_table(result, columns, "there are no runs")
     elif action == "run":
         print(f"started {result['id']}")
+    elif action == "delete":
+        print(f"deleted {name}")
     else:
-        print(f"deleted {name}" if action == "delete" else f"{name}: next run: {_next_run(result)}")
-    return 0
+        print(f"{name}: next run: {_next_run(result)}")
 
 
 def _schedule_json(options: Mapping[str, Any]) -> dict[str, object]:
@@ -102,11 +113,15 @@ def _schedule_json(options: Mapping[str, Any]) -> dict[str, object]:
     schedule = {key: options[key] for key in (*fields, "timeout_s", "attempts_max") if options[key] is not None}
     if options["dead_letter"]:
         schedule["dead_letter"] = {"queue": {"name": options["dead_letter"]}}
+    return schedule | {"target": _target_json(options)}
+
+
+def _target_json(options: Mapping[str, Any]) -> dict[str, object]:
     for kind in ("queue", "topic", "sns"):
         if options[kind] is not None:
             if options["header"] or options["secret_file"]:
                 raise OperatorError("--header and --secret-file require --post or --get")
-            return schedule | {"target": {kind: {"name": options[kind]}}}
+            return {kind: {"name": options[kind]}}
     headers = [header.partition(":") for header in options["header"] or ()]
     if not all(colon for _, colon, _ in headers):
         raise OperatorError("--header takes NAME:VALUE")
@@ -115,12 +130,14 @@ def _schedule_json(options: Mapping[str, Any]) -> dict[str, object]:
     except (OSError, UnicodeError) as error:
         raise OperatorError(f"cannot read {options['secret_file']}: {error}") from error
     method = "get" if options["post"] is None else "post"
-    http = {"url": options[method], "method": method.upper(), "secret": secret}
-    return schedule | {"target": {"http": http | {"headers": {key: value.strip() for key, _, value in headers}}}}
+    header_values = {name: value.strip() for name, _, value in headers}
+    return {"http": {"url": options[method], "method": method.upper(), "secret": secret, "headers": header_values}}
 
 
 def _next_run(schedule: Mapping[str, Any]) -> str:
-    return schedule["next_run_time"] or ("paused" if schedule["paused"] else "none")
+    if schedule["next_run_time"]:
+        return str(schedule["next_run_time"])
+    return "paused" if schedule["paused"] else "none"
 
 
 def _print_table(items: Sequence[Mapping[str, Any]], columns: Mapping[str, str], empty: str) -> None:

@@ -64,7 +64,9 @@ async def _inject_all_faults(cluster: SchedulerCluster) -> None:
     menu = [fault for fault in ALL_FAULTS if not isinstance(fault(), ClockStep | ClockDrift)]
     faults = asyncio.ensure_future(inject_faults(cluster, random.sample(menu, 8), for_s=FAULTS_S))
     while not faults.done():
-        host.clock.step(cluster.true_time_s() - host.clock.wall_s() + random.uniform(-STEP_S_MAX, STEP_S_MAX))
+        correction_s = cluster.true_time_s() - host.clock.wall_s()
+        error_s = random.uniform(-STEP_S_MAX, STEP_S_MAX)
+        host.clock.step(correction_s + error_s)
         await asyncio.wait([faults], timeout=random.uniform(1, 5))
     await faults
 
@@ -124,8 +126,10 @@ _attempt = dispatcher.Dispatcher._attempt
 
 
 async def _attempt_with_new_id(self: dispatcher.Dispatcher, run: Run, schedule: Schedule) -> Run | None:
-    result = await _attempt(self, replace(run, id=run_id(run.schedule, run.time_ms or run.due_ms)), schedule)
-    return result and replace(result, id=run.id)
+    """Makes an attempt like a buggy dispatcher that gives each retry a new run ID."""
+    unstable_id = run_id(run.schedule, run.time_ms or run.due_ms)
+    result = await _attempt(self, replace(run, id=unstable_id), schedule)
+    return None if result is None else replace(result, id=run.id)
 
 
 def _local_time_ms(service: SchedulerService) -> int:

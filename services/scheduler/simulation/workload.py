@@ -49,6 +49,7 @@ class SchedulerWorkload:
         self._true_time_s = true_time_s
         self._pause_s_max = pause_s_max
         self._due_ms: dict[str, int] = {}
+        """The due time of each expected run, by run ID."""
         self._attempted: set[str] = set()
         self._names: list[str] = []
         self._violations: list[str] = []
@@ -104,7 +105,8 @@ class SchedulerWorkload:
         """Reads every schedule back, and waits for the delivery of all runs."""
         for name in self._names:
             invocation = self._history.invoke("auditor", "read", name, None)
-            self._history.ok(invocation, (await self._request(runtime, "GET", name)).get("description"))
+            schedule = await self._request(runtime, "GET", name)
+            self._history.ok(invocation, schedule.get("description"))
         with suppress(TimeoutError):
             async with asyncio.timeout(DELIVERY_S_MAX):
                 while not self._violations and self._due_ms.keys() - self.delivered:  # noqa: ASYNC110
@@ -124,7 +126,8 @@ class SchedulerWorkload:
 
     async def _request(self, runtime: Runtime, method: str, name: str, body: object = None) -> Any:
         """Retries a request on random nodes until one returns a result or reports that the schedule is missing."""
-        headers = [("Authorization", value)] if (value := authorization_of(runtime.net)) else []
+        authorization = authorization_of(runtime.net)
+        headers = [("Authorization", authorization)] if authorization else []
         while True:
             addresses = self._addresses()
             address = addresses[runtime.random.integer(0, len(addresses))]
