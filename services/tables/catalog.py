@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
 from hashlib import sha256
+from http import HTTPStatus
 from typing import NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
@@ -82,6 +83,7 @@ class Catalog:
         self._reject_reason = reject_reason
         self._cache: LruCache[str, bytes] = LruCache(CACHE_BYTES)
         self._queues: WeakValueDictionary[Identifier, asyncio.Lock] = WeakValueDictionary()
+        """The lock that serializes this process's commits to each table or view."""
 
     async def read(self) -> CatalogState:
         """Returns the state with all acknowledged changes. It is valid until the caller's next `await`."""
@@ -103,7 +105,8 @@ class Catalog:
         if caller.principal is None:
             return
         existing = (await self.read()).namespaces
-        for levels in (namespace[: depth + 1] for depth in range(len(namespace))):
+        for depth in range(1, len(namespace) + 1):
+            levels = namespace[:depth]
             if SEPARATOR.join(levels) not in existing and caller.denies("admin", ".".join(levels)):
                 require_namespace(caller, "admin", levels, " to create it")
 
@@ -118,14 +121,15 @@ class Catalog:
         if (content := self._cache.get(key)) is None:
             content = decompress_file(await self.files.read(location))
             # The catalog has checked the locations in the original content, and accesses them with its own credentials.
-            changed = f"The metadata file {location} was overwritten; restore it, or register it again"
-            require(entry.digest in ("", _digest(content)), changed)
+            message = f"The metadata file {location} was overwritten; restore it, or register it again"
+            require(entry.digest in ("", _digest(content)), message)
             self._cache.put(key, content, len(content))
         return content
 
     async def stage(self, caller: Caller, identifier: Identifier, commit: TableCommit) -> bytes:
         """Returns the metadata that a new table would have. The client creates it with a later commit."""
-        (await self.read()).require_vacant("table", identifier)
+        state = await self.read()
+        state.require_vacant("table", identifier)
         _, content = await self._prepare(caller, identifier, commit, None)
         return content
 
@@ -139,7 +143,8 @@ class Catalog:
             try:
                 async with asyncio.timeout(QUEUE_TIMEOUT_S):
                     for identifier in sorted(commits):
-                        await stack.enter_async_context(self._queues.setdefault(identifier, asyncio.Lock()))
+                        lock = self._queues.setdefault(identifier, asyncio.Lock())
+                        await stack.enter_async_context(lock)
             except TimeoutError:
                 raise CatalogError(errors.UNAVAILABLE, "Too many commits are waiting for the table") from None
             for _ in range(COMMIT_ATTEMPTS_MAX):
@@ -164,7 +169,7 @@ class Catalog:
                     bases[identifier] = state.entry(commit.kind, identifier)
             return await self._commit_on(caller, commits, request_key, bases)
         except CatalogError as error:
-            if error.status in (400, 409) and not request_key:
+            if error.status in (HTTPStatus.BAD_REQUEST, HTTPStatus.CONFLICT) and not request_key:
                 for identifier, commit in commits.items():
                     await self._check_repetition(identifier, commit, current[identifier])
             raise
@@ -175,7 +180,7 @@ class Catalog:
         A proxy or an HTTP library can send a commit again after losing the response. After a 4xx, the client would
         delete the files of that snapshot, or append them a second time.
         """
-        added = [each.snapshot for each in commit.updates if isinstance(each, AddSnapshot)]
+        added = [update.snapshot for update in commit.updates if isinstance(update, AddSnapshot)]
         if added and entry is None:  # The first copy may have created the table while this one was running.
             entry = (await self.read()).find(identifier)
         if not added or entry is None or entry.kind != "table":
@@ -268,7 +273,8 @@ class Catalog:
                 self.warehouse.validate_directory(directory)
                 added.append(directory)
                 # A table that was renamed into another namespace may still use its own directory.
-                if not any(contains(each, directory) for each in directories if each in known):
+                is_in_known_directory = any(contains(parent, directory) for parent in directories if parent in known)
+                if not is_in_known_directory:
                     require_namespace_location(caller, self.warehouse, namespace, directory)
         for file in builder.referenced_files():
             if file not in known:
@@ -277,7 +283,7 @@ class Catalog:
                     added.append(file)
                     require_namespace_location(caller, self.warehouse, namespace, file)
         if added and caller.principal is not None:
-            reject_denied_locations(caller, [each for each in added if each != new_directory])
+            reject_denied_locations(caller, [location for location in added if location != new_directory])
             reject_protected_locations(caller, self.warehouse, await self.read(), namespace, added)
 
     async def register(
@@ -288,7 +294,8 @@ class Catalog:
         self.require_free_space()
         state = await self.read()
         old = state.find(identifier)
-        if not (overwrite and old and old.kind == kind):
+        replaces_old = overwrite and old is not None and old.kind == kind
+        if not replaces_old:
             state.require_vacant(kind, identifier)
         self.warehouse.validate(location)
         require(self.warehouse.holds(location), f"The metadata file {location!r} must be in the warehouse")
@@ -305,7 +312,8 @@ class Catalog:
         await _yield_if_large(content)
         await self._check_locations(caller, identifier.namespace, builder, set())
         await _yield_if_large(content)
-        shared = _shared_directories(builder, old if old and old.uuid == builder.uuid else None)
+        is_same_table = old is not None and old.uuid == builder.uuid
+        shared = _shared_directories(builder, old if is_same_table else None)
         directory = builder.metadata.location.rstrip("/")
         entry = Entry(kind, builder.uuid, directory, location, _digest(content), len(content), shared)
         swap = PointerSwap(identifier, old.metadata_location if old else "", entry)
@@ -331,7 +339,8 @@ class Catalog:
     async def _allows_deletion(self, entry: Entry) -> bool:
         """Returns whether the files of a table may be deleted. A table with lost or damaged metadata allows it."""
         try:
-            properties = parse_file(entry.kind, await self.read_metadata(entry), 0).metadata.properties
+            content = await self.read_metadata(entry)
+            properties = parse_file(entry.kind, content, 0).metadata.properties
         except CatalogError as error:
             if error.code == errors.UNAVAILABLE:
                 raise
@@ -342,6 +351,7 @@ class Catalog:
         return int(self._clock.wall_s() * 1000)
 
     def _new_uuid(self) -> str:
+        """Returns a random UUID. The fixed digits 4 and 8 are its version and variant."""
         digits = self._random.bytes(16).hex()
         return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-8{digits[17:20]}-{digits[20:]}"
 
@@ -355,17 +365,22 @@ async def _yield_if_large(content: bytes) -> None:
 def _directories(builder: Builder) -> list[str]:
     """Returns the directories in which engines write the files of a table or view."""
     properties = builder.metadata.properties
-    paths = (builder.metadata.location, *(properties[name] for name in PATH_PROPERTIES if name in properties))
+    paths = [builder.metadata.location]
+    paths += [properties[name] for name in PATH_PROPERTIES if name in properties]
     return [path.rstrip("/") for path in paths]
 
 
 def _shared_directories(builder: Builder, base: Entry | None) -> tuple[str, ...]:
     """Returns `Entry.shared_directories` for new metadata. Files stay in a directory after the table has moved."""
     location, *paths = _directories(builder)
-    used = {*paths, *(file.rpartition("/")[0] for file in builder.referenced_files())}
+    used = set(paths)
+    for file in builder.referenced_files():
+        directory, _, _ = file.rpartition("/")
+        used.add(directory)
     if base is not None:
         used.update((base.location, *base.shared_directories))
-    shared = sorted({*map(find_assigned_directory, used)} - {"", location})
+    assigned = {find_assigned_directory(directory) for directory in used}
+    shared = sorted(assigned - {"", location})
     limit = SHARED_DIRECTORIES_MAX
     require(len(shared) <= limit, f"A table may have files in the directories of at most {limit} other tables")
     return tuple(shared)
@@ -377,5 +392,7 @@ def _digest(content: bytes) -> str:
 
 def _next_version(previous_location: str) -> int:
     """Returns the number that starts the name of the next metadata file."""
-    digits = previous_location.rpartition("/")[2].partition("-")[0]
-    return int(digits) + 1 if digits.isascii() and digits.isdigit() and len(digits) < 10 else 0
+    _, _, file_name = previous_location.rpartition("/")
+    digits, _, _ = file_name.partition("-")
+    has_version = digits.isascii() and digits.isdigit() and len(digits) < 10
+    return int(digits) + 1 if has_version else 0

@@ -16,6 +16,8 @@ ATTEMPTS_MAX = 4
 RETRY_PAUSE_S = 0.1
 DELETES_IN_PARALLEL = 8
 _GZIP_MAGIC = b"\x1f\x8b"
+_GZIP_WBITS = zlib.MAX_WBITS | 16
+"""The `wbits` value with which zlib expects a gzip header and trailer."""
 
 
 class FileStore(Protocol):
@@ -69,7 +71,7 @@ class S3FileStore:
                 contents = reply.document("ListBucketResult").find_all("Contents")
             except S3Failure as failure:
                 raise CatalogError(errors.UNAVAILABLE, f"The object store failed: {failure}") from failure
-            keys = [unquote_plus(each.child_text("Key") or "") for each in contents]
+            keys = [unquote_plus(item.child_text("Key") or "") for item in contents]
             if not keys or not await may_delete():
                 return
             for start in range(0, len(keys), DELETES_IN_PARALLEL):
@@ -90,9 +92,9 @@ class S3FileStore:
         """Sends an idempotent request, and returns the response, or None for an error code in `tolerated`."""
         attempt = 1
         while True:
-            number = self._current
+            index = self._current
             try:
-                client = self._clients[number]
+                client = self._clients[index]
                 return await client(method, bucket, key, query, headers, body, bytes_max=FILE_BYTES_MAX + 1)
             except S3Failure as failure:
                 if failure.code in tolerated:
@@ -102,7 +104,7 @@ class S3FileStore:
                     raise CatalogError(errors.NOT_FOUND, message) from failure
                 if not failure.is_transient or attempt == ATTEMPTS_MAX:
                     raise CatalogError(errors.UNAVAILABLE, f"The object store failed: {failure}") from failure
-            self._current = (number + 1) % len(self._clients)
+            self._current = (index + 1) % len(self._clients)
             await asyncio.sleep(RETRY_PAUSE_S * (attempt - 1))
             attempt += 1
 
@@ -112,7 +114,7 @@ def decompress_file(data: bytes) -> bytes:
     if not data.startswith(_GZIP_MAGIC):
         return data
     try:
-        data = zlib.decompressobj(zlib.MAX_WBITS | 16).decompress(data, FILE_BYTES_MAX + 1)
+        data = zlib.decompressobj(_GZIP_WBITS).decompress(data, FILE_BYTES_MAX + 1)
     except zlib.error as error:
         raise CatalogError(errors.BAD_REQUEST, f"The metadata file is not valid gzip: {error}") from None
     require(len(data) <= FILE_BYTES_MAX, f"The metadata file exceeds {FILE_BYTES_MAX} bytes")

@@ -29,17 +29,21 @@ def reject_protected_locations(
 ) -> None:
     """Raises AccessDenied if a location lies in, or contains, a directory of a table that the caller may not use."""
     principal = caller.principal
-    if principal is None or not locations or all(map(principal.allows, _ACTIONS)):
+    if principal is None or not locations:
         return
-    by_path = {_path(each): each for each in locations}
-    home = _path(warehouse.namespace_directory(namespace))
+    if all(principal.allows(action) for action in _ACTIONS):
+        return
+    by_path = {_path(location): location for location in locations}
+    namespace_path = _path(warehouse.namespace_directory(namespace))
     # A table whose directory contains the namespace's must not prevent the creation of all others.
-    directories = (each for entry in _protected_entries(caller, state) for each in entry.directories)
-    protected = {path for path in map(_path, directories) if not home.startswith(path)}
-    ordered = [*sorted(protected), ""]
+    directories = (directory for entry in _protected_entries(caller, state) for directory in entry.directories)
+    protected = {path for path in map(_path, directories) if not namespace_path.startswith(path)}
+    ordered = sorted(protected)
     for path, location in by_path.items():
-        following = ordered[bisect_left(ordered, path, hi=len(protected))]
-        if following.startswith(path) or not protected.isdisjoint(_prefixes(path)):
+        # In sorted order, the directories below a path directly follow it.
+        following = bisect_left(ordered, path)
+        contains_protected = following < len(ordered) and ordered[following].startswith(path)
+        if contains_protected or not protected.isdisjoint(_prefixes(path)):
             _deny(caller, location)
 
 
@@ -48,18 +52,20 @@ def reject_denied_locations(caller: Caller, locations: Collection[str]) -> None:
 
     These are the caller's denials in the object store, and those of the table after which a directory is named.
     """
-    if (principal := caller.principal) is None:
+    principal = caller.principal
+    if principal is None:
         return
     is_user = bool(principal.user_id or principal.role)
-    objects = principal.access.granted_policy(principal, "objects") if is_user else None
+    object_policy = principal.access.granted_policy(principal, "objects") if is_user else None
     for location in locations:
         path = _path(location)
-        bucket = split_location(location)[0]
-        below = path.encode(), path[:-1].encode() + b"0"  # The character 0 follows the slash.
-        keys = (bucket, f"{bucket}/", path[:-1], below) if bucket else ()
+        object_name = path.removesuffix("/")
+        bucket, _ = split_location(location)
+        range_below = path.encode(), object_name.encode() + b"0"  # The character 0 follows the slash.
+        resources = (bucket, f"{bucket}/", object_name, range_below) if bucket else ()
         names = assigned_table_names(location)
         for action in _ACTIONS:
-            if objects is not None and any(objects.denies(action, each) for each in keys):
+            if object_policy is not None and any(object_policy.denies(action, resource) for resource in resources):
                 message = f"User {caller.user} is denied {action} on the objects in {location}"
                 raise forbid(caller, f"use location {location!r}", message)
             if names is not None and principal.denies(action, names):
@@ -87,14 +93,17 @@ def _protected_entries(caller: Caller, state: CatalogState) -> Iterator[Entry]:
     principal = caller.principal
     assert principal is not None
     may_use_any_location = principal.allows("admin")
+
+    def may_perform(action: str, namespace_name: str) -> bool:
+        if principal.denies(action, namespace_name):
+            return False
+        return may_use_any_location or principal.allows(action, namespace_name)
+
     for key, namespace in state.namespaces.items():
         levels = tuple(key.split(SEPARATOR))
         name = ".".join(levels)
         # A table that was renamed into another namespace still has its files in the directory of the first.
-        is_protected = any(
-            principal.denies(action, name) or not (may_use_any_location or principal.allows(action, name))
-            for action in _ACTIONS
-        )
+        is_protected = not all(may_perform(action, name) for action in _ACTIONS)
         for table, entry in namespace.entries.items():
             if is_protected or any(caller.denies(action, f"{name}.{table}") for action in _ACTIONS):
                 yield entry
@@ -102,10 +111,13 @@ def _protected_entries(caller: Caller, state: CatalogState) -> Iterator[Entry]:
 
 def _path(location: str) -> str:
     """Returns a location without its scheme, of which S3 has several, and with one trailing slash."""
-    return f"{location.partition('://')[2].rstrip('/')}/"
+    _, _, path = location.partition("://")
+    return f"{path.rstrip('/')}/"
 
 
 def _prefixes(path: str) -> Iterator[str]:
-    end = 0
-    while end := path.find("/", end) + 1:
-        yield path[:end]
+    """Yields each prefix of a path that ends in a slash."""
+    slash = path.find("/")
+    while slash >= 0:
+        yield path[: slash + 1]
+        slash = path.find("/", slash + 1)

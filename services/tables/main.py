@@ -82,7 +82,9 @@ class TablesService(ReplicatedService[TablesConfig]):
         self._metrics.namespaces.set_function(lambda: len(self.machine.state.namespaces))
         self._metrics.entries.set_function(self._entry_count)
         self._metrics.purges.set_function(lambda: len(self.machine.state.purges))
-        self._metrics.mirror_lag.set_function(lambda: sum(each.lag for _, each in self.machine.state.mirrors.values()))
+        self._metrics.mirror_lag.set_function(
+            lambda: sum(status.lag for _, status in self.machine.state.mirrors.values())
+        )
         self._metrics.maintenance_errors.set_function(
             lambda: sum(bool(status.maintenance_error) for _, status in self.machine.state.mirrors.values())
         )
@@ -135,7 +137,7 @@ class TablesService(ReplicatedService[TablesConfig]):
             access_key=config.aws.root_access_key,
             secret_key=config.aws.root_secret_key,
             region=config.tables.client_region,
-            brokers=tuple(sorted(each.endpoints["kafka"] for each in peers if "kafka" in each.endpoints)),
+            brokers=tuple(sorted(peer.endpoints["kafka"] for peer in peers if "kafka" in peer.endpoints)),
             token=users.internal_token if users is not None else "",
             tls=config.tls,
         )

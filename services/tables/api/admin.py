@@ -34,14 +34,16 @@ class TablesApi:
     async def list_tables(self, request: pb.ListTablesRequest, caller: Caller) -> pb.ListTablesResponse:
         state = await self._catalog.read()
         limit = min(request.limit or PAGE_ENTRIES_MAX, PAGE_ENTRIES_MAX)
-        rows = sorted(
-            (token, key.replace(SEPARATOR, "."), name, entry)
-            for key, namespace in state.namespaces.items()
-            if request.namespace in ("", key.replace(SEPARATOR, "."))
-            for name, entry in namespace.entries.items()
-            if (token := f"{key}\x01{name}") >= request.page_token
-            and not caller.denies("read", f"{key.replace(SEPARATOR, '.')}.{name}")
-        )
+        rows = []
+        for key, stored in state.namespaces.items():
+            namespace = key.replace(SEPARATOR, ".")
+            if request.namespace not in ("", namespace):
+                continue
+            for name, entry in stored.entries.items():
+                token = f"{key}\x01{name}"
+                if token >= request.page_token and not caller.denies("read", f"{namespace}.{name}"):
+                    rows.append((token, namespace, name, entry))
+        rows.sort()
         tables = [
             pb.Table(
                 namespace=namespace,
@@ -53,7 +55,10 @@ class TablesApi:
             )
             for _, namespace, name, entry in rows[:limit]
         ]
-        return pb.ListTablesResponse(tables=tables, next_page_token=rows[limit][0] if len(rows) > limit else "")
+        next_page_token = ""
+        if len(rows) > limit:
+            next_page_token, _, _, _ = rows[limit]
+        return pb.ListTablesResponse(tables=tables, next_page_token=next_page_token)
 
     async def list_metadata_locations(
         self, _request: pb.ListMetadataLocationsRequest, _caller: Caller

@@ -67,7 +67,8 @@ class MirrorsApi:
             require_mirror_grants(self._access, caller, mirror)
             await self._catalog.reject_denied_creation(caller, tuple(mirror.namespace.split(".")))
             mirror = replace(mirror, owner=owner_of(caller.principal))
-        require(not (problem := missing_extra_message()), problem)
+        problem = missing_extra_message()
+        require(not problem, problem)
         self._catalog.require_free_space()
         if await self._is_supported(EXTENDED_DECODING_FEATURE):
             mirror = replace(mirror, decoding=EXTENDED_DECODING)
@@ -83,31 +84,35 @@ class MirrorsApi:
         state = await self._catalog.read()
         *levels, name = mirror.table.split(".")
         check_topic(state, mirror)
-        if (entry := state.find(Identifier(tuple(levels), name))) is None:
+        entry = state.find(Identifier(tuple(levels), name))
+        if entry is None:
             return
         require(entry.kind == "table", f"{mirror.table} is a view; choose another table")
-        table = TableBuilder.parse(await self._catalog.read_metadata(entry), 0)
+        content = await self._catalog.read_metadata(entry)
+        table = TableBuilder.parse(content, 0)
         metadata = table.metadata
         try:
             plan_layout(mirror, metadata.format_version, metadata.properties, table.current_schema, metadata.schemas)
         except MirrorFailed as error:
-            may_read = caller.allows("read", mirror.namespace) and not caller.denies("read", mirror.table)
-            reason = str(error) if may_read else "the cause requires the read grant on the table"
+            reason = str(error) if _may_read(caller, mirror) else "the cause requires the read grant on the table"
             raise CatalogError(BAD_REQUEST, f"cannot mirror to {mirror.table}: {reason}") from error
 
     async def list_mirrors(self, _: pb.ListMirrorsRequest, caller: Caller) -> pb.ListMirrorsResponse:
-        return pb.ListMirrorsResponse(
-            mirrors=[
-                _mirror_message(mirror, _visible_status(status, caller))
-                for _, (mirror, status) in sorted((await self._catalog.read()).mirrors.items())
-                if caller.allows("read", mirror.namespace) and not caller.denies("read", mirror.table)
-            ]
-        )
+        state = await self._catalog.read()
+        messages = []
+        for _table, (mirror, status) in sorted(state.mirrors.items()):
+            if _may_read(caller, mirror):
+                messages.append(_mirror_message(mirror, _visible_status(status, caller)))
+        return pb.ListMirrorsResponse(mirrors=messages)
 
     async def stop_mirror(self, request: pb.StopMirrorRequest, caller: Caller) -> pb.StopMirrorResponse:
         reject_denied_table(caller, request.table)
         await self._catalog.propose(StopMirror(request.table))
         return pb.StopMirrorResponse()
+
+
+def _may_read(caller: Caller, mirror: Mirror) -> bool:
+    return caller.allows("read", mirror.namespace) and not caller.denies("read", mirror.table)
 
 
 def _visible_status(status: MirrorStatus, caller: Caller) -> MirrorStatus:

@@ -88,7 +88,8 @@ def json_response(document: object, status: int = 200, headers: Iterable[tuple[s
 
 
 def _etag(location: str, digest: str) -> str:
-    return f'"{sha256((digest + location).encode()).hexdigest()[:32]}"'
+    tag = sha256((digest + location).encode()).hexdigest()[:32]
+    return f'"{tag}"'
 
 
 def _metadata_response(file: MetadataFile) -> Response:
@@ -110,11 +111,11 @@ def _page(call: Call, field: str, names: Iterable[str], item: Callable[[str], ob
     except ValueError:
         raise CatalogError(errors.BAD_REQUEST, "Invalid pageToken or pageSize") from None
     require(size > 0, "pageSize must be positive")
-    rest = sorted(name for name in names if name >= start)
+    remaining = sorted(name for name in names if name >= start)
     if "pageToken" not in query:  # Such a client does not request further pages.
-        size = len(rest)
-    token = page_token(rest[size]) if len(rest) > size else None
-    return json_response({field: [item(name) for name in rest[:size]], "next-page-token": token})
+        size = len(remaining)
+    token = page_token(remaining[size]) if len(remaining) > size else None
+    return json_response({field: [item(name) for name in remaining[:size]], "next-page-token": token})
 
 
 class Operations:
@@ -169,10 +170,12 @@ class Operations:
         # A namespace is listed if the caller may read it or a namespace below it.
         namespaces = (tuple(key.split(SEPARATOR)) for key in state.namespaces)
         readable = [levels for levels in namespaces if call.caller.allows("read", ".".join(levels))]
-        names = {each[len(parent)] for each in readable if len(each) > len(parent) and each[: len(parent)] == parent}
+        depth = len(parent)
+        descendants = [levels for levels in readable if len(levels) > depth and levels[:depth] == parent]
+        names = {levels[depth] for levels in descendants}
         if parent and not names:
             require_namespace(call.caller, "read", parent)
-            state.namespace(parent)
+            state.namespace(parent)  # Raises if the parent does not exist.
         return _page(call, "namespaces", names, lambda name: (*parent, name))
 
     def _namespace_body(self, call: Call, kind: type[T]) -> T:
@@ -230,13 +233,15 @@ class Operations:
 
     async def _exists(self, kind: Kind, call: Call) -> Response:
         require_entry(call.caller, call.identifier, "read")
-        (await self._catalog.read()).entry(kind, call.identifier)
+        state = await self._catalog.read()
+        state.entry(kind, call.identifier)  # Raises if the entry does not exist.
         return NO_CONTENT
 
     async def _load(self, kind: Kind, call: Call) -> Response:
         require_entry(call.caller, call.identifier, "read")
         if call.request.query:
-            require(call.query.get("snapshots", "all").lower() in ("all", "refs"), "snapshots must be all or refs")
+            snapshots = call.query.get("snapshots", "all").lower()
+            require(snapshots in ("all", "refs"), "snapshots must be all or refs")
         return await self._respond_with_entry(kind, call.identifier, call.request.headers.get("if-none-match"))
 
     async def _respond_with_entry(self, kind: Kind, identifier: Identifier, known_etag: str | None = None) -> Response:
@@ -282,7 +287,7 @@ class Operations:
 
     async def _commit_transaction(self, call: Call) -> Response:
         changes = call.body(_Transaction).table_changes
-        commits = {each.identifier: each for each in changes if each.identifier is not None}
+        commits = {change.identifier: change for change in changes if change.identifier is not None}
         require(len(commits) == len(changes), "Each change of a transaction needs the identifier of a different table")
         for identifier in commits:
             identifier.validate()

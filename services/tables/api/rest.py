@@ -45,21 +45,31 @@ class _Names(Document):
 def _find_names(http: Request, parameters: Parameters) -> Iterator[str]:
     """Yields the namespaces, and the tables and views as `NAMESPACE.NAME`, that a request is about."""
     namespace = parameters.get("namespace", "").replace(SEPARATOR, ".")
-    if name := parameters.get("table") or parameters.get("view"):
+    name = parameters.get("table") or parameters.get("view")
+    if name:
         yield f"{namespace}.{name}"
-    elif http.method != "POST" or len(http.body) > REQUEST_BYTES_MAX or count_values(http.body) > REQUEST_VALUES_MAX:
-        yield namespace or parse_qs(http.query).get("parent", [""])[0].replace(SEPARATOR, ".")
-    else:
-        try:
-            body = msgspec.json.decode(http.body, type=_Names)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            body = _Names()
-        if namespace:
-            yield f"{namespace}.{body.name}" if body.name else namespace
-            return
-        yield ".".join(body.namespace)
-        changed = (each.identifier for each in body.table_changes[:TRANSACTION_TABLES_MAX])
-        yield from (str(each) for each in (body.source, body.destination, *changed) if each is not None)
+        return
+    has_acceptable_body = (
+        http.method == "POST" and len(http.body) <= REQUEST_BYTES_MAX and count_values(http.body) <= REQUEST_VALUES_MAX
+    )
+    if not has_acceptable_body:
+        if not namespace:
+            parents = parse_qs(http.query).get("parent", [""])
+            namespace = parents[0].replace(SEPARATOR, ".")
+        yield namespace
+        return
+    try:
+        body = msgspec.json.decode(http.body, type=_Names)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        body = _Names()
+    if namespace:
+        yield f"{namespace}.{body.name}" if body.name else namespace
+        return
+    yield ".".join(body.namespace)
+    changed = (change.identifier for change in body.table_changes[:TRANSACTION_TABLES_MAX])
+    for identifier in (body.source, body.destination, *changed):
+        if identifier is not None:
+            yield str(identifier)
 
 
 class RestApi(RestDispatcher):
@@ -85,9 +95,12 @@ class RestApi(RestDispatcher):
         if len(http.body) > REQUEST_BYTES_MAX:
             raise CatalogError(errors.BAD_REQUEST, f"A request may have at most {REQUEST_BYTES_MAX} bytes")
         namespace = tuple(parameters.get("namespace", "").split(SEPARATOR))
-        call = Call(http, request, namespace, parameters.get("table") or parameters.get("view", ""))
-        if http.method in ("POST", "DELETE") and (key := http.headers.get("idempotency-key")):
-            return await self._run_once(operation, call, key)
+        name = parameters.get("table") or parameters.get("view", "")
+        call = Call(http, request, namespace, name)
+        if http.method in ("POST", "DELETE"):
+            key = http.headers.get("idempotency-key")
+            if key:
+                return await self._run_once(operation, call, key)
         return await operation(call)
 
     async def serve_unknown(self, request: HttpRequest, routes: Mapping[str, Route]) -> NoReturn:
@@ -114,8 +127,12 @@ class RestApi(RestDispatcher):
                 raise
             # An earlier attempt may have succeeded or may still be in flight. The log decides which outcome is first.
             failure = Failure(error.code, error.message[:STORED_MESSAGE_CHARACTERS_MAX])
-            if stored := await self._catalog.propose(RecordFailure(request_key, failure)):
-                raise error if stored == failure else CatalogError(stored.code, stored.message) from None
+            first_failure = await self._catalog.propose(RecordFailure(request_key, failure))
+            if first_failure == failure:
+                raise error from None
+            if first_failure:
+                raise CatalogError(first_failure.code, first_failure.message) from None
+        # No failure is stored, so an earlier attempt succeeded.
         try:
             return await operation(call._replace(is_replay=True))
         except (CatalogError, AccessDenied) as error:

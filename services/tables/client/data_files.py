@@ -42,14 +42,20 @@ def write_directory(table: Table, folder: str) -> str:
     It ignores a path outside the warehouse, or with an empty segment, which Arrow's S3 client rejects.
     """
     paths = _warehouse_paths(table, _DIRECTORY_PROPERTIES[folder])
-    default = f"{table.location().rstrip('/')}/{folder}"
-    return next((path for path in paths if all(split_location(path)[1].split("/"))), default)
+    for path in paths:
+        _, key = split_location(path)
+        if "" not in key.split("/"):
+            return path
+    return f"{table.location().rstrip('/')}/{folder}"
 
 
 def _warehouse_paths(table: Table, properties: Iterable[str]) -> list[str]:
     """Returns the values of path properties, except external locations, which only engines can reach."""
     # A catalog of release 0.4 does not name its buckets. The metadata file is always in one of them.
-    buckets = (table.catalog.properties.get(BUCKETS_PROPERTY) or split_location(table.metadata_location)[0]).split(",")
+    bucket_list = table.catalog.properties.get(BUCKETS_PROPERTY)
+    if not bucket_list:
+        bucket_list, _ = split_location(table.metadata_location)
+    buckets = bucket_list.split(",")
     paths = (table.properties.get(name, "").rstrip("/") for name in properties)
     return [path for path in paths if split_location(path)[0] in buckets]
 
@@ -65,7 +71,8 @@ def is_own_file(table: Table, location: str) -> bool:
     A manifest can name any file.
     """
     directories = (table.location(), *_warehouse_paths(table, PATH_PROPERTIES))
-    return any(contains(each.rstrip("/"), location) for each in directories) and ".." not in location.split("/")
+    is_inside = any(contains(directory.rstrip("/"), location) for directory in directories)
+    return is_inside and ".." not in location.split("/")
 
 
 def write_data_file(table: Table, spec_id: int, partition: Record, batches: Iterable[pa.RecordBatch]) -> DataFile:
@@ -99,10 +106,12 @@ def write_data_file(table: Table, spec_id: int, partition: Record, batches: Iter
 
 def split_into_files(table: Table, batches: Iterable[pa.RecordBatch]) -> Iterator[Iterator[pa.RecordBatch]]:
     """Yields the batches of each file, within `COLUMN_CHUNKS_MAX`. Each must be consumed before the next."""
-    groups_max = max(1, COLUMN_CHUNKS_MAX // max(1, len(table.schema().field_ids)))
+    column_count = max(1, len(table.schema().field_ids))
+    groups_max = max(1, COLUMN_CHUNKS_MAX // column_count)
     groups = _row_groups(batches)
-    for first in groups:
-        yield chain(first, chain.from_iterable(islice(groups, groups_max - 1)))
+    for first_group in groups:
+        further_groups = islice(groups, groups_max - 1)
+        yield chain(first_group, chain.from_iterable(further_groups))
 
 
 def discard_file(table: Table, location: str) -> None:
@@ -129,7 +138,8 @@ def _row_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[list[pa.RecordBat
     group: list[pa.RecordBatch] = []
     rows = size = 0
     for batch in batches:
-        if group and (rows + len(batch) > ROW_GROUP_ROWS or size >= ROW_GROUP_BYTES):
+        is_full = rows + len(batch) > ROW_GROUP_ROWS or size >= ROW_GROUP_BYTES
+        if group and is_full:
             yield group
             group = []
             rows = 0
@@ -177,10 +187,14 @@ def _statistics(table: Table, footer: pq.FileMetaData, nan_counts: Counter[int])
         if not all(chunk.is_stats_set and chunk.statistics.has_null_count for chunk in chunks):
             continue
         result["null_value_counts"][field_id] = sum(chunk.statistics.null_count for chunk in chunks)
-        filled = [chunk.statistics for chunk in chunks if chunk.statistics.num_values]
-        if column.mode.type != MetricModeTypes.COUNTS and (bounds := _bounds(column, filled)):
+        if column.mode.type == MetricModeTypes.COUNTS:
+            continue
+        nonempty = [chunk.statistics for chunk in chunks if chunk.statistics.num_values]
+        bounds = _bounds(column, nonempty)
+        if bounds is not None:
             result["lower_bounds"][field_id], result["upper_bounds"][field_id] = bounds
-    offsets = [group.column(0).dictionary_page_offset or group.column(0).data_page_offset for group in groups]
+    first_chunks = [group.column(0) for group in groups]
+    offsets = [chunk.dictionary_page_offset or chunk.data_page_offset for chunk in first_chunks]
     return result | {"record_count": footer.num_rows, "split_offsets": offsets}
 
 
@@ -204,5 +218,6 @@ def _bounds(column: StatisticsCollector, groups: list[pq.Statistics]) -> tuple[b
 
 def _decode_bound(kind: PrimitiveType, raw: Any) -> Any:
     if isinstance(kind, DecimalType):
-        return unscaled_to_decimal(raw if isinstance(raw, int) else int.from_bytes(raw, signed=True), kind.scale)
+        unscaled = raw if isinstance(raw, int) else int.from_bytes(raw, signed=True)
+        return unscaled_to_decimal(unscaled, kind.scale)
     return raw.decode() if isinstance(kind, StringType) else raw

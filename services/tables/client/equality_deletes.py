@@ -30,6 +30,7 @@ class DeleteIndex:
         self._reader = reader
         self._fields: list[NestedField] = []
         self._deleted: dict[Key, int] = {}
+        """The sequence number of the latest deletion of each key."""
         self._unread = len(self._entries)
         """The number of entries, at the start of the list, whose keys are not in `_deleted`."""
 
@@ -46,12 +47,12 @@ class DeleteIndex:
         """One top-level field per key column, which `filter` needs in its batches. Raises UnsupportedTableError."""
         if not self._fields:
             file = self._entries[-1].data_file
-            found = [_find_key_field(self._metadata, field_id) for field_id in file.equality_ids or ()]
-            if not found or None in found:
+            fields = [_find_key_field(self._metadata, field_id) for field_id in file.equality_ids or ()]
+            if not fields or None in fields:
                 raise UnsupportedTableError(
                     f"{file.file_path} deletes rows by a column that is a struct, list or map, or is in no schema"
                 )
-            self._fields = list(filter(None, found))
+            self._fields = list(filter(None, fields))
         return self._fields
 
     def filter(self, batch: pa.RecordBatch, sequence_number: int) -> pa.RecordBatch:
@@ -65,11 +66,14 @@ class DeleteIndex:
                 for key in self._keys(deletes):
                     self._deleted.setdefault(key, deleted_at)  # The newest file is read first.
             self._unread -= 1
-        find = self._deleted.get
-        return batch.filter(pa.array([find(key, -1) <= sequence_number for key in self._keys(batch)], pa.bool_()))
+        deletion_of = self._deleted.get  # Bound once, because it is called for each row.
+        # A delete applies only to older data files. -1 stands for a key that was never deleted.
+        is_live = [deletion_of(key, -1) <= sequence_number for key in self._keys(batch)]
+        return batch.filter(pa.array(is_live, pa.bool_()))
 
     def _keys(self, batch: pa.RecordBatch) -> Iterator[Key]:
-        return zip(*(_comparable_values(batch[field.name]) for field in self.key_fields), strict=True)
+        columns = [_comparable_values(batch[field.name]) for field in self.key_fields]
+        return zip(*columns, strict=True)
 
 
 class EqualityDeletes:
@@ -85,13 +89,14 @@ class EqualityDeletes:
             groups[partition, frozenset(file.equality_ids or ())].append(entry)
         self._indexes = defaultdict[object, list[DeleteIndex]](list)
         """The indexes by spec and partition. Those that apply to all partitions have the key None."""
-        for (scope, _), group in groups.items():
-            self._indexes[scope].append(DeleteIndex(group, metadata, reader))
+        for (partition_key, _), group in groups.items():
+            self._indexes[partition_key].append(DeleteIndex(group, metadata, reader))
 
     def find(self, file: DataFile, sequence_number: int) -> list[DeleteIndex]:
         """Returns the indexes that apply to a data file."""
-        indexes = (*self._indexes.get(None, ()), *self._indexes.get((file.spec_id, file.partition), ()))
-        return [index for index in indexes if index.applies_to(sequence_number)]
+        global_indexes = self._indexes.get(None, ())
+        partition_indexes = self._indexes.get((file.spec_id, file.partition), ())
+        return [index for index in (*global_indexes, *partition_indexes) if index.applies_to(sequence_number)]
 
 
 def _sequence_number(entry: ManifestEntry) -> int:
@@ -103,25 +108,32 @@ def _find_key_field(metadata: TableMetadata, field_id: int) -> NestedField | Non
 
     Iceberg's specification requires that a delete still applies after its column has been dropped.
     """
-    for schema in (metadata.schema(), *sorted(metadata.schemas, key=lambda each: -each.schema_id)):
-        if found := _prune(schema.fields, field_id):
-            return found.model_copy(update={"name": f"\0{field_id}"})
+    newest_first = sorted(metadata.schemas, key=lambda schema: -schema.schema_id)
+    for schema in (metadata.schema(), *newest_first):
+        field = _prune(schema.fields, field_id)
+        if field is not None:
+            return field.model_copy(update={"name": f"\0{field_id}"})
     return None
 
 
 def _prune(fields: Sequence[NestedField], field_id: int) -> NestedField | None:
+    """Returns the field that is or contains the primitive field `field_id`, as optional and without other children."""
     for field in fields:
         if field.field_id == field_id and field.field_type.is_primitive:
             return field.model_copy(update={"required": False})
-        if isinstance(field.field_type, StructType) and (child := _prune(field.field_type.fields, field_id)):
-            return field.model_copy(update={"field_type": StructType(child), "required": False})
+        if isinstance(field.field_type, StructType):
+            child = _prune(field.field_type.fields, field_id)
+            if child is not None:
+                return field.model_copy(update={"field_type": StructType(child), "required": False})
     return None
 
 
 def _comparable_values(column: pa.Array) -> list[object]:
     """Returns Python values that are equal if Iceberg's are. Python cannot represent all times, and NaN != NaN."""
     if pa.types.is_struct(column.type):  # As in Iceberg's Java reader, a null struct differs from a null field.
-        return list(zip(column.is_valid().to_pylist(), _comparable_values(*column.flatten()), strict=True))
+        is_valid = column.is_valid().to_pylist()
+        (child,) = column.flatten()  # `_prune` leaves one field in each struct.
+        return list(zip(is_valid, _comparable_values(child), strict=True))
     if pa.types.is_temporal(column.type):
         column = column.view(pa.int32() if column.type.bit_width == 32 else pa.int64())
     elif pa.types.is_floating(column.type):

@@ -69,13 +69,14 @@ class FileReader:
             if isinstance(field.transform, IdentityTransform)
         }
         projection = Projection(schema, self._mapping, partition_values)
-        rows_max = max(1, min(BATCH_ROWS, DECODED_BYTES_MAX // max(1, filled_row_bytes(schema, partition_values))))
+        filled_bytes = max(1, filled_row_bytes(schema, partition_values))
+        rows_max = max(1, min(BATCH_ROWS, DECODED_BYTES_MAX // filled_bytes))
         with self._open(file) as stream:
             if file.file_format == FileFormat.PARQUET:
                 batches = self._read_parquet(stream, schema, row_filter, counts or ReadCounts(), rows_max)
             else:
                 fragment = ds.OrcFileFormat().make_fragment(stream)
-                batches = _number(fragment.to_batches(batch_size=min(rows_max, ORC_BATCH_ROWS)), 0)
+                batches = _with_positions(fragment.to_batches(batch_size=min(rows_max, ORC_BATCH_ROWS)), 0)
             for position, batch in batches:
                 yield position, projection.apply(batch)
 
@@ -84,7 +85,7 @@ class FileReader:
         if deletes.file_format == FileFormat.PUFFIN:
             with self._io.new_input(deletes.file_path).open() as stream:
                 vectors = deletion_vectors_from_puffin_file(PuffinFile(stream.read()))
-            columns = [each.to_vector() for each in vectors if each.referenced_data_file == data_file.file_path]
+            columns = [vector.to_vector() for vector in vectors if vector.referenced_data_file == data_file.file_path]
             chunks: Iterable[pa.Array] = [chunk for column in columns for chunk in column.chunks]
         else:
             chunks = self._read_deletes(deletes, "pos", pc.field("file_path") == data_file.file_path)
@@ -105,14 +106,16 @@ class FileReader:
                     raise UnsupportedTableError("a position delete file must have the columns file_path and pos")
                 if condition is not None:
                     fragment = ds.ParquetFileFormat().make_fragment(stream)
-                    groups = [each.id for each in fragment.subset(condition).row_groups]
+                    groups = [group.id for group in fragment.subset(condition).row_groups]
                 # A dataset's scan would read ahead without a limit.
                 batches = file.iter_batches(DELETE_BATCH_ROWS, groups, ["file_path", "pos"], use_threads=False)
             else:
                 batches = ds.OrcFileFormat().make_fragment(stream).to_batches(columns=["file_path", "pos"])
             for batch in batches:
                 rows = pa.table(batch)
-                yield from (rows if condition is None else rows.filter(condition))[column].chunks
+                if condition is not None:
+                    rows = rows.filter(condition)
+                yield from rows[column].chunks
 
     @contextmanager
     def _open(self, file: DataFile) -> Iterator[Any]:
@@ -138,15 +141,13 @@ class FileReader:
         groups = list(map(file.metadata.row_group, range(file.num_row_groups)))
         positions = index_by_id(stored, self._mapping)
         # Columns are selected by index, because Arrow takes a dot in a name for a nested field.
-        first_leaves = [0, *accumulate(_count_leaves(field.type) for field in stored)]
-        wanted = sorted({positions[field.field_id] for field in schema.fields if field.field_id in positions})
-        leaves = [leaf for position in wanted for leaf in range(first_leaves[position], first_leaves[position + 1])]
+        leaves = _leaf_columns(stored, schema, positions)
         selected: Sequence[int] = range(len(groups))
-        if (expression := self._translate(row_filter, stored, positions)) is not None:
+        expression = self._translate(row_filter, stored, positions)
+        if expression is not None:
             try:
-                selected = [
-                    each.id for each in ds.ParquetFileFormat().make_fragment(stream).subset(expression).row_groups
-                ]
+                fragment = ds.ParquetFileFormat().make_fragment(stream)
+                selected = [group.id for group in fragment.subset(expression).row_groups]
             except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
                 selected = range(len(groups))  # A constant does not fit the type that the column had in this file.
         counts.row_groups_total += len(groups)
@@ -156,10 +157,11 @@ class FileReader:
         for index in selected:
             size = sum(groups[index].column(leaf).total_uncompressed_size for leaf in leaves)
             row_bytes = sum(densest_row_bytes(stream, file.metadata, index, leaf) for leaf in leaves)
-            rows = min(rows_max, BATCH_BYTES * groups[index].num_rows // max(1, size))
-            rows = max(1, min(rows, int(DECODED_BYTES_MAX / max(1, row_bytes))))
-            batches = file.reader.iter_batches(rows, [index], column_indices=leaves, use_threads=False)
-            yield from _number(batches, first_rows[index])
+            rows_by_mean_size = BATCH_BYTES * groups[index].num_rows // max(1, size)
+            rows_by_decoded_size = int(DECODED_BYTES_MAX / max(1, row_bytes))
+            batch_rows = max(1, min(rows_max, rows_by_mean_size, rows_by_decoded_size))
+            batches = file.reader.iter_batches(batch_rows, [index], column_indices=leaves, use_threads=False)
+            yield from _with_positions(batches, first_rows[index])
 
     def _translate(
         self, row_filter: BooleanExpression, stored: pa.Schema, positions: dict[int, int]
@@ -177,7 +179,21 @@ class FileReader:
         if not fields:
             return None
         renamed = Schema(*fields)
-        return expression_to_pyarrow(bind(renamed, translate_column_names(bound, renamed), True), renamed)
+        translated = translate_column_names(bound, renamed)
+        return expression_to_pyarrow(bind(renamed, translated, case_sensitive=True), renamed)
+
+
+def _leaf_columns(stored: pa.Schema, schema: Schema, positions: dict[int, int]) -> list[int]:
+    """Returns the indexes of the Parquet leaf columns that store the fields of `schema`.
+
+    `positions` has the position in `stored` of each top-level field, by field ID.
+    """
+    first_leaves = [0, *accumulate(_count_leaves(field.type) for field in stored)]
+    wanted = {positions[field.field_id] for field in schema.fields if field.field_id in positions}
+    leaves: list[int] = []
+    for position in sorted(wanted):
+        leaves += range(first_leaves[position], first_leaves[position + 1])
+    return leaves
 
 
 def _count_leaves(kind: pa.DataType) -> int:
@@ -186,7 +202,8 @@ def _count_leaves(kind: pa.DataType) -> int:
     return sum(_count_leaves(kind.field(index).type) for index in range(kind.num_fields)) or 1
 
 
-def _number(batches: Iterator[pa.RecordBatch], position: int) -> Iterator[tuple[int, pa.RecordBatch]]:
+def _with_positions(batches: Iterator[pa.RecordBatch], position: int) -> Iterator[tuple[int, pa.RecordBatch]]:
+    """Yields each batch with the position of its first row. The first batch starts at `position`."""
     for batch in batches:
         yield position, batch
         position += len(batch)

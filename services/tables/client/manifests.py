@@ -28,7 +28,8 @@ _SUMMARIES_POSITION = [field.name for field in MANIFEST_LIST_FILE_SCHEMAS[2].fie
 
 
 def _read_double(_: DoubleReader, decoder: BinaryDecoder) -> float:
-    return float(struct.unpack("<d", decoder.read(8))[0])
+    (value,) = struct.unpack("<d", decoder.read(8))
+    return float(value)
 
 
 # pyiceberg's compiled decoder rounds a double to 32 bits, which changes partition values. It cannot be configured.
@@ -55,7 +56,8 @@ def _ends_with_sync_marker(data: bytes) -> bool:
     that references a file can show that whole blocks are missing.
     """
     try:
-        header = construct_reader(META_SCHEMA, {-1: AvroFileHeader}).read(StreamingBinaryDecoder(data))
+        header_reader = construct_reader(META_SCHEMA, {-1: AvroFileHeader})  # The key -1 selects the root record.
+        header = header_reader.read(StreamingBinaryDecoder(data))
     except (EOFError, ValueError, TypeError, OverflowError):
         return False
     return bool(header.magic == _AVRO_MAGIC) and data.endswith(header.sync)
@@ -67,24 +69,33 @@ class _CheckedManifest(ManifestFile):
     def fetch_manifest_entry(self, io: FileIO, discard_deleted: bool = True) -> list[ManifestEntry]:
         # The counts are optional in format 1. They are preferred, because a copied table can have outdated lengths.
         has_counts = None not in (self.added_files_count, self.existing_files_count)
-        with _open_avro(self.manifest_path, io, 0 if has_counts else self.manifest_length) as file:
-            files: Any = SimpleNamespace(new_input=lambda _: file)
-            entries = super().fetch_manifest_entry(files, discard_deleted)
-        if len(entries) < (expected := (self.added_files_count or 0) + (self.existing_files_count or 0)):
+        bytes_min = 0 if has_counts else self.manifest_length
+        with _open_avro(self.manifest_path, io, bytes_min) as file:
+            checked_io: Any = SimpleNamespace(new_input=lambda _: file)
+            entries = super().fetch_manifest_entry(checked_io, discard_deleted)
+        expected = (self.added_files_count or 0) + (self.existing_files_count or 0)
+        if len(entries) < expected:
             raise UnsupportedTableError(f"{self.manifest_path} has only {len(entries)} of its {expected} entries")
         return entries
 
 
 def read_manifest_file_list(location: str, io: FileIO) -> list[ManifestFile]:
-    """Returns the entries of a manifest list. It and they raise UnsupportedTableError if a file is damaged."""
+    """Returns the manifests in a manifest list. Reading the list or a manifest raises UnsupportedTableError if its file
+    is damaged.
+    """
+    manifests: list[ManifestFile] = []
     with _open_avro(location, io) as file:
-        return [_CheckedManifest(*(each[at] for at in range(len(each)))) for each in read_manifest_list(file)]
+        for manifest in read_manifest_list(file):
+            values = [manifest[position] for position in range(len(manifest))]
+            manifests.append(_CheckedManifest(*values))
+    return manifests
 
 
 def check_file_count(manifest_list: str, summary: Mapping[str, str], files: int) -> None:
     """Raises UnsupportedTableError if a manifest list leads to fewer live files than its snapshot's summary states."""
     totals = (str(summary.get(name, "")) for name in ("total-data-files", "total-delete-files"))
-    if files < (expected := sum(int(each) for each in totals if each.isdecimal())):
+    expected = sum(int(total) for total in totals if total.isdecimal())
+    if files < expected:
         raise UnsupportedTableError(
             f"{manifest_list} may be truncated: it has only {files} of the {expected} files in the snapshot's summary"
         )
@@ -100,7 +111,9 @@ def read_manifests(metadata: TableMetadata, io: FileIO) -> list[ManifestFile]:
     # A writer's totals can be too high, so only an empty list makes a table unreadable. Orphan removal is stricter.
     if snapshot and snapshot.summary and not manifests:
         check_file_count(snapshot.manifest_list, snapshot.summary.additional_properties, 0)
-    if unknown := {each.partition_spec_id for each in manifests} - metadata.specs().keys():
+    spec_ids = {manifest.partition_spec_id for manifest in manifests}
+    unknown = spec_ids - metadata.specs().keys()
+    if unknown:
         raise UnsupportedTableError(f"a manifest uses the partition spec {min(unknown)}, which the table does not have")
     return manifests
 
@@ -146,9 +159,11 @@ def resolve_spec(metadata: TableMetadata, spec_id: int) -> PartitionSpec:
     """
     spec = metadata.specs()[spec_id]
     fields = []
-    schemas = [metadata.schema(), *sorted(metadata.schemas, key=lambda schema: -schema.schema_id)]
+    newest_first = sorted(metadata.schemas, key=lambda schema: -schema.schema_id)
+    schemas = [metadata.schema(), *newest_first]
     for field in spec.fields:
-        source = next((each.find_type(field.source_id) for each in schemas if field.source_id in each.field_ids), None)
+        source_types = (schema.find_type(field.source_id) for schema in schemas if field.source_id in schema.field_ids)
+        source = next(source_types, None)
         if source is None and isinstance(field.transform, VoidTransform):
             source = IntegerType()
         if source is None or isinstance(field.transform, UnknownTransform):

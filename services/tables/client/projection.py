@@ -38,7 +38,7 @@ def index_by_id(fields: Iterable[pa.Field], mapping: NameMapping) -> dict[int, i
         if field_id is None:
             if mapping is None:
                 raise UnsupportedTableError(f"the field {field.name} has no ID, and the table has no name mapping")
-            field_id = next((each.field_id for each in mapping if field.name in each.names), None)
+            field_id = next((entry.field_id for entry in mapping if field.name in entry.names), None)
         if field_id in positions:
             raise UnsupportedTableError(f"two fields have the ID {field_id}")
         if field_id is not None:
@@ -57,12 +57,12 @@ class Projection:
         self._arrow_schema = schema_to_pyarrow(schema)
 
     def apply(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        columns = self._fields(
+        columns = self._project_fields(
             batch.schema, batch.columns, len(batch), self._schema.fields, self._arrow_schema, self._mapping
         )
         return pa.RecordBatch.from_arrays(columns, schema=self._arrow_schema)
 
-    def _fields(
+    def _project_fields(
         self,
         stored: Iterable[pa.Field],
         arrays: Sequence[pa.Array],
@@ -71,19 +71,26 @@ class Projection:
         targets: Iterable[pa.Field],
         mapping: NameMapping,
     ) -> list[pa.Array]:
+        """Returns an array for each of the table's `fields`, whose Arrow equivalents are `targets`.
+
+        `stored` and `arrays` are the file's fields and values at the same level, and `length` is the number of rows.
+        """
         positions = index_by_id(stored, mapping)
-        return [
-            self._convert(arrays[positions[field.field_id]], field, target.type, mapping)
-            if field.field_id in positions
-            else self._fill(field, target.type, length)
-            for field, target in zip(fields, targets, strict=True)
-        ]
+        columns = []
+        for field, target in zip(fields, targets, strict=True):
+            if field.field_id in positions:
+                array = arrays[positions[field.field_id]]
+                columns.append(self._convert(array, field, target.type, mapping))
+            else:
+                columns.append(self._fill(field, target.type, length))
+        return columns
 
     def _fill(self, field: NestedField, target: pa.DataType, length: int) -> pa.Array:
         """Returns the values of a field that the file lacks."""
         kind = field.field_type
         if isinstance(kind, StructType) and (field.initial_default is not None or self._has_partition_value(kind)):
-            return pa.StructArray.from_arrays(self._fields((), (), length, kind.fields, target, None), type=target)
+            children = self._project_fields((), (), length, kind.fields, target, None)
+            return pa.StructArray.from_arrays(children, type=target)
         value = self._partition_values.get(field.field_id, field.initial_default)
         if value is None:
             if field.required:
@@ -101,19 +108,24 @@ class Projection:
         )
 
     def _convert(self, array: pa.Array, field: NestedField, target: pa.DataType, siblings: NameMapping) -> pa.Array:
+        """Converts a stored array to the type of `field`. `siblings` is the name mapping of the field's level."""
         kind = field.field_type
         source = array.type
         if pa.types.is_null(source):
             return pa.nulls(len(array), target)
         if kind.is_primitive:
             return _promote(array, field, target)
-        mapping = siblings and next((each.fields for each in siblings if each.field_id == field.field_id), [])
+        mapping = siblings
+        if siblings:
+            child_mappings = (entry.fields for entry in siblings if entry.field_id == field.field_id)
+            mapping = next(child_mappings, [])
         nulls = array.is_null() if array.null_count else None
         if isinstance(kind, StructType) and pa.types.is_struct(source):
             arrays = [array.field(position) for position in range(source.num_fields)]
-            children = self._fields(source, arrays, len(array), kind.fields, target, mapping)
+            children = self._project_fields(source, arrays, len(array), kind.fields, target, mapping)
             if not children:
-                return pa.array([{} if each else None for each in array.is_valid().to_pylist()], target)
+                empty_structs: list[object] = [{} if is_valid else None for is_valid in array.is_valid().to_pylist()]
+                return pa.array(empty_structs, target)
             return pa.StructArray.from_arrays(children, type=target, mask=nulls)
         if isinstance(kind, ListType) and any(test(source) for test in _LIST_TESTS):
             offsets, values = _split(array.cast(pa.large_list(source.value_field)))
@@ -142,18 +154,28 @@ def _promote(array: pa.Array, field: NestedField, target: pa.DataType) -> pa.Arr
         array = array.storage
     if isinstance(target, pa.BaseExtensionType):
         return pa.ExtensionArray.from_storage(target, _promote(array, field, target.storage_type))
-    if (source := array.type) == target:
+    source = array.type
+    if source == target:
         return array
     if pa.types.is_timestamp(target) and (pa.types.is_timestamp(source) or pa.types.is_date(source)):
         # Imported files may have nanoseconds in a column whose type has microseconds.
         return pc.cast(array, options=pc.CastOptions(target, allow_time_truncate=True))
-    if (
-        any(test(source) and test(target) for test in _PROMOTABLE_KINDS)
-        or all(any(test(each) for test in _BYTES_TESTS) for each in (source, target))
-        or (pa.types.is_floating(source) and pa.types.is_floating(target) and source.bit_width < target.bit_width)
-    ):
+    if _is_promotable(source, target):
         return array.cast(target)  # This raises if a value does not fit.
     raise _type_mismatch(field, source)
+
+
+def _is_promotable(source: pa.DataType, target: pa.DataType) -> bool:
+    if any(is_kind(source) and is_kind(target) for is_kind in _PROMOTABLE_KINDS):
+        return True
+    if _is_string_or_binary(source) and _is_string_or_binary(target):
+        return True
+    are_floats = pa.types.is_floating(source) and pa.types.is_floating(target)
+    return bool(are_floats and source.bit_width < target.bit_width)
+
+
+def _is_string_or_binary(kind: pa.DataType) -> bool:
+    return any(test(kind) for test in _BYTES_TESTS)
 
 
 def _type_mismatch(field: NestedField, source: pa.DataType) -> UnsupportedTableError:

@@ -29,6 +29,7 @@ class Scan:
         self._reader = FileReader(metadata, io)
         self._filter = row_filter
         self._sequence_numbers: dict[str, int] = {}
+        """The sequence number of each data file and delete file, by location."""
         self.position_deletes: list[DataFile] = []
         """All position delete files of the snapshot, including those that apply to none of the tasks."""
         manifests = read_manifests(metadata, io)
@@ -57,13 +58,14 @@ class Scan:
     def delete_files(self, tasks: Iterable[FileScanTask]) -> set[DataFile]:
         """Returns the delete files of all kinds that apply to any of the tasks."""
         files = set[DataFile]()
-        oldest = dict[DeleteIndex, int]()
+        oldest = dict[DeleteIndex, int]()  # The lowest sequence number of the data files that each index applies to.
         for task in tasks:
             files |= task.delete_files
             sequence_number = self._sequence_numbers[task.file.file_path]
             for index in self._equality_deletes.find(task.file, sequence_number):
                 oldest[index] = min(sequence_number, oldest.get(index, sequence_number))
-        return files.union(*(index.files_after(sequence_number) for index, sequence_number in oldest.items()))
+        equality_files = [index.files_after(sequence_number) for index, sequence_number in oldest.items()]
+        return files.union(*equality_files)
 
     def inputs(self, tasks: Sequence[FileScanTask]) -> Counter[tuple[str, int]]:
         """Returns the location and sequence number of each file that determines the rows of the tasks."""
@@ -83,18 +85,22 @@ class Scan:
         """
         sequence_number = self._sequence_numbers[task.file.file_path]
         indexes = self._equality_deletes.find(task.file, sequence_number)
-        keys = {field.name: field for index in indexes for field in index.key_fields}
-        schema = Schema(*(field for field in self._schema.fields if field.name in columns), *keys.values())
+        key_fields = {field.name: field for index in indexes for field in index.key_fields}
+        selected_fields = [field for field in self._schema.fields if field.name in columns]
+        schema = Schema(*selected_fields, *key_fields.values())
         chunks = [chunk for file in task.delete_files for chunk in self._reader.deleted_positions(file, task.file)]
-        positions = pa.chunked_array(chunks, pa.int64()).drop_null().combine_chunks()
-        del chunks
-        positions = positions.sort()
+        deleted = pa.chunked_array(chunks, pa.int64()).drop_null().combine_chunks()
+        del chunks  # Frees their memory before the sort makes another copy.
+        deleted = deleted.sort()
         for start, batch in self._reader.read(task.file, schema, self._filter, counts):
             live = batch
             end = start + len(batch)
-            first, last = (bisect_left(positions, each, key=pa.Int64Scalar.as_py) for each in (start, end))
-            if first < last:
-                live = live.filter(pc.invert(pc.is_in(pa.arange(start, end), positions[first:last])))
+            # `deleted[low:high]` are the deleted positions within this batch.
+            low = bisect_left(deleted, start, key=pa.Int64Scalar.as_py)
+            high = bisect_left(deleted, end, key=pa.Int64Scalar.as_py)
+            if low < high:
+                is_deleted = pc.is_in(pa.arange(start, end), deleted[low:high])
+                live = live.filter(pc.invert(is_deleted))
             for index in indexes:
                 live = index.filter(live, sequence_number)
             if len(live):

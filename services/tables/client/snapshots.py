@@ -60,8 +60,8 @@ def commit_snapshot(
     output = table.io.new_output(location)
     with write_manifest_list(
         metadata.format_version, output, snapshot_id, parent_id, sequence_number, "deflate"
-    ) as out:
-        out.add_manifests(manifests)
+    ) as writer:
+        writer.add_manifests(manifests)
 
     counts = SnapshotSummaryCollector()
     spec_ids = {file.spec_id for file in (*added, *replaced)}
@@ -71,17 +71,27 @@ def commit_snapshot(
     for file in replaced:
         counts.remove_file(file, table.schema(), specs[file.spec_id])
     totals = update_snapshot_summaries(Summary(Operation.APPEND, **counts.build()), _totals(parent))
+    operation = "replace" if replaced else "append"
+    parent_timestamp_ms = parent.timestamp_ms if parent else 0
     snapshot = Snapshot.model_validate(
         {
             "snapshot-id": snapshot_id,
             "parent-snapshot-id": parent_id,
             "sequence-number": sequence_number,
-            "timestamp-ms": max(now_ms, parent.timestamp_ms if parent else 0),
+            "timestamp-ms": max(now_ms, parent_timestamp_ms),
             "manifest-list": location,
             "schema-id": metadata.current_schema_id,
-            "summary": {"operation": "replace" if replaced else "append", **totals.additional_properties, **summary},
+            "summary": {"operation": operation, **totals.additional_properties, **summary},
         }
     )
+    _commit_to_main(table, snapshot, parent)
+
+
+def _commit_to_main(table: Table, snapshot: Snapshot, parent: Snapshot | None) -> None:
+    """Adds a snapshot and moves the main branch from `parent` to it, and updates `table`."""
+    metadata = table.metadata
+    snapshot_id = snapshot.snapshot_id
+    parent_id = snapshot.parent_snapshot_id
     branch = metadata.refs[MAIN_BRANCH].model_dump() if parent else {"type": SnapshotRefType.BRANCH}
     move = SetSnapshotRefUpdate.model_validate(branch | {"ref-name": MAIN_BRANCH, "snapshot-id": snapshot_id})
     is_unchanged = AssertRefSnapshotId.model_validate({"ref": MAIN_BRANCH, "snapshot-id": parent_id})
@@ -112,15 +122,19 @@ def _write_manifests(
 ) -> list[ManifestFile]:
     """Returns the manifests of the new snapshot: one new manifest per partition spec, and the unchanged ones."""
     previous = read_manifests(table.metadata, table.io)
+    # As in compaction, only manifests in the table's own directories are merged.
     small = {manifest for manifest in previous if manifest.manifest_length < SMALL_MANIFEST_BYTES}
-    small = {manifest for manifest in small if is_own_file(table, manifest.manifest_path)}  # As in compaction.
-    merged = small if replaced or len(small) >= SMALL_MANIFESTS_MAX else set()
+    small = {manifest for manifest in small if is_own_file(table, manifest.manifest_path)}
+    should_merge = bool(replaced) or len(small) >= SMALL_MANIFESTS_MAX
+    merged = small if should_merge else set()
     manifests = []
-    carried = defaultdict[int, list[ManifestEntry]](list)
+    carried = defaultdict[int, list[ManifestEntry]](list)  # The entries of rewritten manifests, by spec ID.
     for manifest in previous:
-        if manifest.content == ManifestContent.DATA and (replaced or manifest in merged):
+        is_merged = manifest in merged
+        may_be_rewritten = is_merged or bool(replaced)
+        if manifest.content == ManifestContent.DATA and may_be_rewritten:
             entries = manifest.fetch_manifest_entry(table.io)
-            if manifest in merged or any(entry.data_file.file_path in replaced for entry in entries):
+            if is_merged or any(entry.data_file.file_path in replaced for entry in entries):
                 carried[manifest.partition_spec_id] += entries
                 continue
         manifests.append(manifest)

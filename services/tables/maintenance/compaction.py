@@ -83,32 +83,40 @@ def compact(table: Table, now_ms: int) -> tuple[int, int]:
 
 
 def _select_groups(table: Table, scan: Scan) -> list[list[FileScanTask]]:
-    """Returns the groups of one run. Raises UnsupportedTableError if only files that must stay need a compaction."""
-    entries = Counter(task.file.file_path for task in scan.tasks)
+    """Returns the groups of one run. Raises UnsupportedTableError if only excluded files need a compaction."""
+    entry_counts = Counter(task.file.file_path for task in scan.tasks)
     # The caller may have more permissions than the table's writers, so files from elsewhere are not read.
     foreign_deletes = {file for file in scan.delete_files(scan.tasks) if not is_own_file(table, file.file_path)}
 
-    def find_obstacle(task: FileScanTask) -> str:
-        for file in (task.file, *(foreign_deletes and foreign_deletes & scan.delete_files([task]))):
+    def exclusion_reason(task: FileScanTask) -> str:
+        """Returns why a file must not be rewritten, or an empty string."""
+        files = [task.file]
+        if foreign_deletes:
+            files += foreign_deletes & scan.delete_files([task])
+        for file in files:
             if not is_own_file(table, file.file_path):
                 return f"{file.file_path} is outside the table's directory and its write.data.path"
         # A commit removes all entries of a file, so one that was added twice could lose the rows of its other entry.
-        if entries[task.file.file_path] > 1:
+        if entry_counts[task.file.file_path] > 1:
             return f"{task.file.file_path} was added to the table twice"
-        return "" if task.file.file_format == FileFormat.PARQUET else f"{task.file.file_path} is not a Parquet file"
+        if task.file.file_format != FileFormat.PARQUET:
+            return f"{task.file.file_path} is not a Parquet file"
+        return ""
 
     groups = []
-    files = 0
+    file_count = 0
     size = 0
-    for group in plan_groups([task for task in scan.tasks if not find_obstacle(task)]):
+    for group in plan_groups([task for task in scan.tasks if not exclusion_reason(task)]):
         groups.append(group)
-        files = files + len(group)
-        size = size + sum(map(_size, group))
-        if files >= RUN_FILES_MAX or size >= RUN_BYTES_MAX:
+        file_count += len(group)
+        size += sum(map(_size, group))
+        if file_count >= RUN_FILES_MAX or size >= RUN_BYTES_MAX:
             break
-    obstacles = (find_obstacle(task) for group in plan_groups(scan.tasks) for task in group)
-    if not groups and (obstacle := next(filter(None, obstacles), "")):
-        raise UnsupportedTableError(obstacle)
+    if not groups:
+        for group in plan_groups(scan.tasks):
+            for task in group:
+                if reason := exclusion_reason(task):
+                    raise UnsupportedTableError(reason)
     return groups
 
 
@@ -121,7 +129,8 @@ def _reject_misplaced_deletes(table: Table, scan: Scan, inputs: list[FileScanTas
     by_path = {task.file.file_path: task for task in inputs}
     spec_ids = {task.file.spec_id for task in inputs}
     for deletes in scan.position_deletes:
-        if spec_ids - {deletes.spec_id} and is_own_file(table, deletes.file_path):
+        has_input_of_other_spec = bool(spec_ids - {deletes.spec_id})
+        if has_input_of_other_spec and is_own_file(table, deletes.file_path):
             for path in scan.referenced_paths(deletes):
                 if path in by_path and deletes not in by_path[path].delete_files:
                     raise UnsupportedTableError(
@@ -138,12 +147,14 @@ def _rewrite(table: Table, scan: Scan, groups: list[list[FileScanTask]]) -> tupl
         for group in groups:
             batches = (batch for task in group for batch in scan.read(task, columns))
             start = len(written)
-            for number, part in enumerate(split_into_files(table, batches), 1):
-                if len(group) > 1 and number == len(group):  # Every later run would rewrite the new files again.
+            first_file = group[0].file
+            for file_number, part in enumerate(split_into_files(table, batches), 1):
+                # With as many outputs as inputs, every later run would rewrite the new files again.
+                if len(group) > 1 and file_number == len(group):
                     while len(written) > start:
                         discard_file(table, written.pop().file_path)
                     break
-                written.append(write_data_file(table, group[0].file.spec_id, group[0].file.partition, part))
+                written.append(write_data_file(table, first_file.spec_id, first_file.partition, part))
             else:
                 rewritten += group
     except Exception as error:

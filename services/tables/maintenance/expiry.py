@@ -23,21 +23,29 @@ def select_expired(metadata: TableMetadata, now_ms: int) -> list[int]:
     retained = {ref.snapshot_id for ref in metadata.refs.values()}
     published: set[int] = set()
     for ref in metadata.refs.values():
+        if ref.snapshot_ref_type != SnapshotRefType.BRANCH:
+            continue
+        branch_age_ms = ref.max_snapshot_age_ms or age_ms
+        branch_count = ref.min_snapshots_to_keep or count
         snapshot = snapshots.get(ref.snapshot_id)
         ancestors = set[int]()
-        while ref.snapshot_ref_type == SnapshotRefType.BRANCH and snapshot and snapshot.snapshot_id not in ancestors:
-            is_recent = now_ms - snapshot.timestamp_ms <= (ref.max_snapshot_age_ms or age_ms)
-            if is_recent or len(ancestors) < (ref.min_snapshots_to_keep or count):
+        while snapshot and snapshot.snapshot_id not in ancestors:  # Invalid metadata can have a cycle.
+            is_recent = now_ms - snapshot.timestamp_ms <= branch_age_ms
+            if is_recent or len(ancestors) < branch_count:
                 retained.add(snapshot.snapshot_id)
             ancestors.add(snapshot.snapshot_id)
             snapshot = snapshots.get(snapshot.parent_snapshot_id or -1)
         published |= ancestors
-    return [
-        snapshot_id
-        for snapshot_id, snapshot in snapshots.items()
-        if snapshot_id not in retained
-        and (snapshot_id in published or now_ms - snapshot.timestamp_ms > max(age_ms, DEFAULT_AGE_MS))
-    ]
+
+    # A snapshot in no branch's history is staged, and expires only by its age.
+    staged_age_ms = max(age_ms, DEFAULT_AGE_MS)
+    expired = []
+    for snapshot_id, snapshot in snapshots.items():
+        if snapshot_id in retained:
+            continue
+        if snapshot_id in published or now_ms - snapshot.timestamp_ms > staged_age_ms:
+            expired.append(snapshot_id)
+    return expired
 
 
 def _read_integer(metadata: TableMetadata, name: str, default: int) -> int:
@@ -59,7 +67,8 @@ def expire_snapshots(table: Table, now_ms: int) -> int:
         try:
             table.catalog.commit_table(table, (AssertTableUUID(uuid=table.metadata.table_uuid), *refs), (removal,))
         except CommitFailedException:
-            if (attempt := attempt + 1) > MAINTENANCE_ATTEMPTS_MAX:
+            attempt += 1
+            if attempt > MAINTENANCE_ATTEMPTS_MAX:
                 raise
             table.refresh()
         else:

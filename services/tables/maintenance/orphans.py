@@ -37,6 +37,8 @@ DELETE_DELAY_MS = 6 * HOUR_MS
 DELETIONS_MAX = 10_000
 FILE_SUFFIXES = (".parquet", ".orc", ".avro", ".puffin", ".stats", ".metadata.json", ".metadata.json.gz")
 MARKS_FILE = "metadata/orrery-orphans.json"
+MARKS_VERSION = 1
+_GZIP_MAGIC = b"\x1f\x8b"
 
 
 class _Marks(msgspec.Struct):
@@ -54,44 +56,57 @@ def remove_orphans(
     `metadata_locations` returns the current metadata file of every table and view in the catalog. Raises
     UnsupportedTableError if the table has an explicit location, or if the references cannot be determined.
     """
-    if not is_assigned_directory(table.location().rstrip("/"), str(table.metadata.table_uuid)):
-        raise UnsupportedTableError("the table has an explicit location, which may contain other files")
-    marks_location = f"{table.location().rstrip('/')}/{MARKS_FILE}"
     home = table.location().rstrip("/")
+    if not is_assigned_directory(home, str(table.metadata.table_uuid)):
+        raise UnsupportedTableError("the table has an explicit location, which may contain other files")
+    marks_location = f"{home}/{MARKS_FILE}"
     folders = {f"{home}/data", f"{home}/metadata", *_write_directories(table)}.difference(unsearched_directories(table))
-    old = {
-        file.path
-        for folder in folders
-        for file in io.filesystem.get_file_info(FileSelector(object_path(folder), allow_not_found=True, recursive=True))
-        if file.is_file
-        and file.path == normpath(file.path)
-        and file.path.endswith(FILE_SUFFIXES)
-        and now_ms - file.mtime_ns // 10**6
-        > (METADATA_FILE_AGE_MS if file.path.endswith(".metadata.json") else FILE_AGE_MS)
-    }
-    if not old:
+    candidates = _list_old_files(io, folders, now_ms)
+    if not candidates:
         return 0, 0
     # The references are read after the listing, so they include every commit that finished before it.
-    own = table.refresh().metadata_location
-    for location in chain([own], (each for each in metadata_locations() if each != own)):
-        old.difference_update(normpath(each.partition("://")[2]) for each in _referenced_files(io, location))
-        if not old:
+    own_location = table.refresh().metadata_location
+    other_locations = (location for location in metadata_locations() if location != own_location)
+    for location in chain([own_location], other_locations):
+        for referenced in _referenced_files(io, location):
+            _, _, path = referenced.partition("://")
+            candidates.discard(normpath(path))
+        if not candidates:
             break
     previous = _read_marks(io, marks_location)
-    marks = {path: previous.get(path, now_ms) for path in old}
-    due = [path for path, marked_ms in marks.items() if now_ms - marked_ms >= DELETE_DELAY_MS][:DELETIONS_MAX]
+    marks = {path: previous.get(path, now_ms) for path in candidates}
+    due = [path for path, marked_ms in marks.items() if now_ms - marked_ms >= DELETE_DELAY_MS]
+    del due[DELETIONS_MAX:]
     for path in due:
         io.filesystem.delete_file(path)
         del marks[path]
     if marks != previous:
         with io.new_output(marks_location).create(overwrite=True) as stream:
-            stream.write(msgspec.json.encode(_Marks(1, marks)))
+            stream.write(msgspec.json.encode(_Marks(MARKS_VERSION, marks)))
     return len(due), len(marks)
+
+
+def _list_old_files(io: WarehouseIO, folders: Iterable[str], now_ms: int) -> set[str]:
+    """Returns `BUCKET/KEY` of each Iceberg file below the folders that is old enough to be an orphan."""
+    paths = set()
+    for folder in folders:
+        selector = FileSelector(object_path(folder), allow_not_found=True, recursive=True)
+        for file in io.filesystem.get_file_info(selector):
+            if not file.is_file or not file.path.endswith(FILE_SUFFIXES):
+                continue
+            if file.path != normpath(file.path):  # References are compared in normalized form.
+                continue
+            age_ms = now_ms - file.mtime_ns // 10**6
+            age_ms_min = METADATA_FILE_AGE_MS if file.path.endswith(".metadata.json") else FILE_AGE_MS
+            if age_ms > age_ms_min:
+                paths.add(file.path)
+    return paths
 
 
 def unsearched_directories(table: Table) -> list[str]:
     """Returns the directories for new files that are outside the table's own, and may contain other files."""
-    return sorted(each for each in _write_directories(table) if not contains(table.location().rstrip("/"), each))
+    home = table.location().rstrip("/")
+    return sorted(directory for directory in _write_directories(table) if not contains(home, directory))
 
 
 def _write_directories(table: Table) -> set[str]:
@@ -102,7 +117,9 @@ def _referenced_files(io: FileIO, metadata_location: str) -> Iterator[str]:
     """Yields the location of every file that a table's or a view's metadata references."""
     with io.new_input(metadata_location).open() as stream:
         data = stream.read()
-    metadata: dict[str, Any] = msgspec.json.decode(gzip.decompress(data) if data[:2] == b"\x1f\x8b" else data)
+    if data.startswith(_GZIP_MAGIC):
+        data = gzip.decompress(data)
+    metadata: dict[str, Any] = msgspec.json.decode(data)
     yield metadata_location
     yield from (entry["metadata-file"] for entry in metadata.get("metadata-log") or ())
     for kind in ("statistics", "partition-statistics"):
@@ -113,7 +130,8 @@ def _referenced_files(io: FileIO, metadata_location: str) -> Iterator[str]:
             raise UnsupportedTableError(
                 f"{metadata_location} has a snapshot without a manifest list, which is not supported"
             )
-        yield (manifest_list := snapshot["manifest-list"])
+        manifest_list = snapshot["manifest-list"]
+        yield manifest_list
         manifests = read_manifest_file_list(manifest_list, io)
         summary = snapshot.get("summary") or {}
         if not manifests and "total-data-files" not in summary:
@@ -126,7 +144,7 @@ def _referenced_files(io: FileIO, metadata_location: str) -> Iterator[str]:
                 file_counts[manifest.manifest_path] = len(entries)
                 yield manifest.manifest_path
                 yield from (entry.data_file.file_path for entry in entries)
-        check_file_count(manifest_list, summary, sum(file_counts[each.manifest_path] for each in manifests))
+        check_file_count(manifest_list, summary, sum(file_counts[manifest.manifest_path] for manifest in manifests))
 
 
 def _read_marks(io: FileIO, location: str) -> dict[str, int]:
@@ -135,4 +153,4 @@ def _read_marks(io: FileIO, location: str) -> dict[str, int]:
             marks = msgspec.json.decode(stream.read(), type=_Marks)
     except (FileNotFoundError, msgspec.DecodeError):
         return {}  # The delay starts again.
-    return marks.files if marks.version == 1 else {}
+    return marks.files if marks.version == MARKS_VERSION else {}

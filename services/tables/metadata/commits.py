@@ -39,12 +39,14 @@ class TableCommit(Document):
 
     @property
     def creates(self) -> bool:
-        return any(isinstance(each, AssertCreate) for each in self.requirements)
+        return any(isinstance(requirement, AssertCreate) for requirement in self.requirements)
 
     def new_builder(self, uuid: str, now_ms: int) -> Builder:
-        require(all(isinstance(each, AssertCreate) for each in self.requirements), "Invalid create requirements")
-        versions = (each.format_version for each in self.updates if isinstance(each, change.UpgradeFormatVersion))
-        return TableBuilder.empty(uuid, cast("FormatVersion", next(versions, DEFAULT_FORMAT_VERSION)), now_ms)
+        is_creation_only = all(isinstance(requirement, AssertCreate) for requirement in self.requirements)
+        require(is_creation_only, "Invalid create requirements")
+        versions = (update.format_version for update in self.updates if isinstance(update, change.UpgradeFormatVersion))
+        version = next(versions, DEFAULT_FORMAT_VERSION)
+        return TableBuilder.empty(uuid, cast("FormatVersion", version), now_ms)
 
 
 class ViewCommit(Struct, rename="kebab"):
@@ -92,10 +94,14 @@ def apply_commit(commit: Commit, builder: Any) -> None:
 
 
 def _merge_removals(updates: Sequence[Any]) -> list[Any]:
+    """Returns the updates with each run of consecutive snapshot removals merged into one. Raises CatalogError."""
     merged: list[Any] = []
     for is_removal, group in groupby(updates, lambda update: isinstance(update, change.RemoveSnapshots)):
-        run = list(group)
-        merged += [change.RemoveSnapshots({n for each in run for n in each.snapshot_ids})] if is_removal else run
+        if is_removal:
+            snapshot_ids = {snapshot_id for removal in group for snapshot_id in removal.snapshot_ids}
+            merged.append(change.RemoveSnapshots(snapshot_ids))
+        else:
+            merged += group
     require(len(merged) <= MERGED_UPDATES_MAX, f"A commit may have at most {MERGED_UPDATES_MAX} updates")
     return merged
 
@@ -121,15 +127,18 @@ class CreateTable(Document):
         schema, ids = self.schema.with_fresh_ids()
         spec = self.partition_spec or PartitionSpec()
         order = self.write_order or SortOrder()
-        for source_id in [each.source_id for each in spec.fields] + [each.source_id for each in order.fields]:
+        source_ids = [field.source_id for field in spec.fields] + [field.source_id for field in order.fields]
+        for source_id in source_ids:
             require(source_id in ids, f"Cannot find the source column with the ID {source_id}")
+        partition_fields = [replace(field, source_id=ids[field.source_id], field_id=None) for field in spec.fields]
+        sort_fields = [replace(field, source_id=ids[field.source_id]) for field in order.fields]
         updates: list[change.TableUpdate] = [
             change.UpgradeFormatVersion(cast("FormatVersion", version)),
             change.AddSchema(schema),
             change.SetCurrentSchema(LAST_ADDED),
-            change.AddSpec(PartitionSpec([replace(f, source_id=ids[f.source_id], field_id=None) for f in spec.fields])),
+            change.AddSpec(PartitionSpec(partition_fields)),
             change.SetDefaultSpec(LAST_ADDED),
-            change.AddSortOrder(SortOrder([replace(each, source_id=ids[each.source_id]) for each in order.fields])),
+            change.AddSortOrder(SortOrder(sort_fields)),
             change.SetDefaultSortOrder(LAST_ADDED),
             change.SetLocation(self.location or ""),
             change.SetProperties(properties),

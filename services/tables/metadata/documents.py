@@ -1,5 +1,6 @@
 """Decodes JSON documents within limits, and defines the types that all metadata shares."""
 
+from itertools import chain
 from typing import Annotated, Any, TypeVar
 
 import msgspec
@@ -44,10 +45,11 @@ def count_values(data: bytes) -> int:
 def check_limits(data: bytes, values_max: int) -> None:
     """Raises CatalogError unless `data` is JSON with at most `values_max` values and DEPTH_MAX levels."""
     require(count_values(data) <= values_max, f"A JSON document may have at most {values_max} values")
-    level: list[Any] = [[decode(data, object)]]
+    containers: list[Any] = [[decode(data, object)]]  # The objects and arrays at the current depth.
     for _ in range(DEPTH_MAX + 1):
-        children = (child for each in level for child in (each.values() if type(each) is dict else each))
-        if not (level := [child for child in children if type(child) in (dict, list)]):
+        contents = (container.values() if type(container) is dict else container for container in containers)
+        containers = [child for child in chain.from_iterable(contents) if type(child) in (dict, list)]
+        if not containers:
             return
     raise CatalogError(BAD_REQUEST, f"A JSON document may be nested at most {DEPTH_MAX} levels deep")
 
@@ -61,7 +63,9 @@ def encode_file(document: Struct, extra_fields: dict[str, msgspec.Raw]) -> bytes
     """Encodes a metadata file. Raises CatalogError if it is too large."""
     data = msgspec.json.encode(document)
     if extra_fields:
-        data = b"%b,%b" % (data[:-1], msgspec.json.encode(extra_fields)[1:])
+        # Joins the two objects by replacing the first one's `}` and the second one's `{` with a comma.
+        extra = msgspec.json.encode(extra_fields)
+        data = b"%b,%b" % (data[:-1], extra[1:])
     require(len(data) <= FILE_BYTES_MAX, f"The metadata would exceed {FILE_BYTES_MAX} bytes; expire old snapshots")
     return data
 

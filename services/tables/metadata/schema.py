@@ -32,6 +32,7 @@ _SOURCE_TYPES = {
     "bucket": ("int", "long", "decimal", "date", "time", "string", "uuid", "fixed", "binary", *_TIMESTAMPS),
 }
 _JSON_TYPES = {"boolean": (bool,), "int": (int,), "long": (int,), "float": (int, float), "double": (int, float)}
+_MAGNITUDE_BITS = {"int": 31, "long": 63}
 _TEXT_PARSERS: dict[str, Callable[[str], object]] = {
     "date": date.fromisoformat,
     "time": time.fromisoformat,
@@ -124,7 +125,7 @@ class Schema(StructType, tag="struct", omit_defaults=False):
             ids.update((field.id, next(numbers)) for field in _children(kind))
             match kind:
                 case StructType():
-                    fields = [replace(each, id=ids[each.id], type=renumber(each.type)) for each in kind.fields]
+                    fields = [replace(field, id=ids[field.id], type=renumber(field.type)) for field in kind.fields]
                     return replace(kind, fields=fields)
                 case ListType():
                     return replace(kind, element_id=ids[kind.element_id], element=renumber(kind.element))
@@ -135,9 +136,8 @@ class Schema(StructType, tag="struct", omit_defaults=False):
             return kind
 
         fresh = renumber(self)
-        return replace(
-            fresh, schema_id=0, identifier_field_ids=tuple(ids[each] for each in self.identifier_field_ids)
-        ), ids
+        identifier_field_ids = tuple(ids[field_id] for field_id in self.identifier_field_ids)
+        return replace(fresh, schema_id=0, identifier_field_ids=identifier_field_ids), ids
 
 
 def _children(kind: Type) -> list[Field]:
@@ -164,10 +164,12 @@ def _is_value(value: Any, kind: Type) -> bool:
         return isinstance(value, list if isinstance(kind, ListType) else dict)
     if type(value) not in _JSON_TYPES.get(kind, (str,)):
         return False
-    if bits := {"int": 31, "long": 63}.get(kind):
-        return bool(-(1 << bits) <= value < 1 << bits)
+    if kind in _MAGNITUDE_BITS:
+        limit = 1 << _MAGNITUDE_BITS[kind]
+        return bool(-limit <= value < limit)
+    parse = _TEXT_PARSERS.get(_base_type(kind), str)
     try:
-        _TEXT_PARSERS.get(_base_type(kind), str)(value)
+        parse(value)
     except (ValueError, ArithmeticError):
         return False
     return True
@@ -176,8 +178,12 @@ def _is_value(value: Any, kind: Type) -> bool:
 def _required_fields(struct: StructType) -> Iterator[Field]:
     """Yields the fields that have exactly one value in every row."""
     for field in struct.fields:
-        if field.required:
-            yield from _required_fields(field.type) if isinstance(field.type, StructType) else [field]
+        if not field.required:
+            continue
+        if isinstance(field.type, StructType):
+            yield from _required_fields(field.type)
+        else:
+            yield field
 
 
 def _walk(kind: Type) -> Iterator[Field]:
@@ -206,19 +212,26 @@ class PartitionSpec(Struct, rename="kebab"):
 
     def with_field_ids(self, last_id: int = FIRST_PARTITION_FIELD_ID - 1) -> "PartitionSpec":
         """Returns the spec with IDs after `last_id` for the fields that have none."""
-        numbers = count(max([last_id, *(each.field_id or 0 for each in self.fields)]) + 1)
-        fields = [replace(each, field_id=next(numbers)) if each.field_id is None else each for each in self.fields]
+        used_ids = [field.field_id or 0 for field in self.fields]
+        free_ids = count(max([last_id, *used_ids]) + 1)
+        fields = []
+        for field in self.fields:
+            if field.field_id is None:
+                fields.append(replace(field, field_id=next(free_ids)))
+            else:
+                fields.append(field)
         return replace(self, fields=fields)
 
     def is_compatible_with(self, other: "PartitionSpec") -> bool:
+        """Returns whether two specs are equal except for their IDs and the IDs of their fields."""
         return len(self.fields) == len(other.fields) and all(
             replace(ours, field_id=theirs.field_id) == theirs
             for ours, theirs in zip(self.fields, other.fields, strict=True)
         )
 
     def validate(self, columns: dict[int, Type]) -> None:
-        names = {each.name for each in self.fields} - {""}
-        ids = {each.field_id for each in self.fields}
+        names = {field.name for field in self.fields} - {""}
+        ids = {field.field_id for field in self.fields}
         require(len(names) == len(ids) == len(self.fields), "Partition fields must have unique names and IDs")
         for field in self.fields:
             if field.transform != "void":

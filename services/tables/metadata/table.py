@@ -24,6 +24,8 @@ from services.tables.metadata.documents import (
 from services.tables.metadata.schema import FIRST_PARTITION_FIELD_ID, PartitionField, PartitionSpec, Schema, SortOrder
 
 MAIN = "main"
+NO_SNAPSHOT_ID = -1
+"""The `current-snapshot-id` of a table without snapshots, before format version 3."""
 DEFAULT_FORMAT_VERSION = 2
 METADATA_LOG_ENTRIES_DEFAULT = 100
 VERSIONS_MAX = 1000
@@ -52,7 +54,8 @@ class Snapshot(Struct, rename="kebab"):
     added_rows: RowCount | None = None
 
     def __post_init__(self) -> None:
-        if (self.summary or {}).get("operation", "append") not in ("append", "replace", "overwrite", "delete"):
+        operation = self.summary.get("operation", "append") if self.summary else "append"
+        if operation not in ("append", "replace", "overwrite", "delete"):
             raise ValueError("The operation of a snapshot must be append, replace, overwrite or delete")
 
 
@@ -178,7 +181,8 @@ class TableBuilder:
         builder._extra_fields = unknown_fields(fields, TableMetadata)
         builder.is_new = False
         ids = decode(fields.get("snapshots", b"[]"), list[_SnapshotId])
-        builder.snapshots = {each.snapshot_id: raw for each, raw in zip(ids, metadata.snapshots, strict=False)}
+        builder.snapshots = {header.snapshot_id: raw for header, raw in zip(ids, metadata.snapshots, strict=False)}
+        # Format version 1 may have a single schema and a single spec instead of the lists.
         if not metadata.schemas and metadata.schema is not UNSET:
             metadata.schemas = [metadata.schema]
             metadata.current_schema_id = metadata.schema.schema_id
@@ -188,8 +192,9 @@ class TableBuilder:
         if "last-partition-id" not in fields:
             builder.update_last_partition_id()
         metadata.sort_orders = metadata.sort_orders or [SortOrder()]
-        if (current := metadata.current_snapshot_id) is not None and current != -1:
-            metadata.refs.setdefault(MAIN, SnapshotRef(current, "branch"))
+        current_id = metadata.current_snapshot_id
+        if current_id is not None and current_id != NO_SNAPSHOT_ID:
+            metadata.refs.setdefault(MAIN, SnapshotRef(current_id, "branch"))
         return builder
 
     @property
@@ -208,13 +213,16 @@ class TableBuilder:
     def referenced_files(self) -> Iterator[str]:
         """Yields the locations of the statistics files, and of the manifest lists that this commit added."""
         for snapshot in self.added_snapshots.values():
-            yield from [snapshot.manifest_list] if snapshot.manifest_list is not None else snapshot.manifests
+            if snapshot.manifest_list is not None:
+                yield snapshot.manifest_list
+            else:
+                yield from snapshot.manifests
         for file in (*self.metadata.statistics, *self.metadata.partition_statistics):
             yield file.statistics_path
 
     def validate_file(self) -> None:
         """Validates all of a file that another catalog wrote. Its snapshots then count as added."""
-        self.added_snapshots = {number: decode(raw, Snapshot) for number, raw in self.snapshots.items()}
+        self.added_snapshots = {snapshot_id: decode(raw, Snapshot) for snapshot_id, raw in self.snapshots.items()}
         for schema in self.metadata.schemas:
             schema.validate(self.metadata.format_version)
         for name, ref in self.metadata.refs.items():
@@ -238,18 +246,24 @@ class TableBuilder:
         )
         if previous_location:
             metadata.metadata_log.append(MetadataLogEntry(metadata.last_updated_ms, previous_location))
-            del metadata.metadata_log[: -max(1, log_size)]
+            retained_entries = max(1, log_size)
+            del metadata.metadata_log[:-retained_entries]
         if self.has_removed_snapshots:
             # A gap in the log would make time travel return the wrong snapshot, so all entries before it are dropped.
-            gaps = (at for at, entry in enumerate(metadata.snapshot_log) if entry.snapshot_id not in self.snapshots)
-            del metadata.snapshot_log[: max(gaps, default=-1) + 1]
+            log = metadata.snapshot_log
+            gaps = [index for index, entry in enumerate(log) if entry.snapshot_id not in self.snapshots]
+            if gaps:
+                del log[: gaps[-1] + 1]
         is_v1 = metadata.format_version == 1
         is_v3 = metadata.format_version == 3
         main = metadata.refs.get(MAIN)
-        no_snapshot_id = None if is_v3 else -1
+        no_snapshot_id = None if is_v3 else NO_SNAPSHOT_ID
+        last_updated_ms = self.now_ms
+        if metadata.snapshot_log:
+            last_updated_ms = max(last_updated_ms, metadata.snapshot_log[-1].timestamp_ms)
         file = replace(
             metadata,
-            last_updated_ms=max([self.now_ms, *(entry.timestamp_ms for entry in metadata.snapshot_log[-1:])]),
+            last_updated_ms=last_updated_ms,
             schema=self.current_schema if is_v1 else UNSET,
             partition_spec=spec.fields if is_v1 else UNSET,
             current_snapshot_id=main.snapshot_id if main else no_snapshot_id,
@@ -262,6 +276,7 @@ class TableBuilder:
 
 def find_by_id(items: list[Any], id_field: str, wanted: int) -> Any:
     """Returns the item whose attribute `id_field` is `wanted`. Raises CatalogError if there is none."""
-    found = next((item for item in items if getattr(item, id_field) == wanted), None)
-    require(found, f"Unknown {id_field.replace('_', '-')}: {wanted}")
-    return found
+    matches = (item for item in items if getattr(item, id_field) == wanted)
+    item = next(matches, None)
+    require(item, f"Unknown {id_field.replace('_', '-')}: {wanted}")
+    return item

@@ -13,6 +13,7 @@ from services.tables.metadata.documents import LAST_ADDED, Document, Int, Long, 
 from services.tables.metadata.schema import FIRST_PARTITION_FIELD_ID, PartitionSpec, Schema, SortOrder
 from services.tables.metadata.table import (
     MAIN,
+    NO_SNAPSHOT_ID,
     VERSIONS_MAX,
     EncryptedKey,
     FormatVersion,
@@ -89,9 +90,9 @@ def add_or_reuse(items: list[Any], new: Any, id_field: str, equal: Any, first_id
     if existing := next(filter(equal, items), None):
         return int(getattr(existing, id_field))
     require(len(items) < VERSIONS_MAX, f"There are already {VERSIONS_MAX} values of {id_field.replace('_', '-')}")
-    number: int = max([first_id, *(getattr(item, id_field) + 1 for item in items)])
-    items.append(replace(new, **{id_field: number}))
-    return number
+    new_id: int = max([first_id, *(getattr(item, id_field) + 1 for item in items)])
+    items.append(replace(new, **{id_field: new_id}))
+    return new_id
 
 
 def resolve_id(builder: TableBuilder | ViewBuilder, items: list[Any], id_field: str, number: int) -> int:
@@ -112,7 +113,8 @@ class AddSchema(Update, tag="add-schema"):
     last_column_id: Int | None = None
 
     def apply(self, builder: TableBuilder | ViewBuilder) -> None:
-        self.schema.validate(builder.metadata.format_version if isinstance(builder, TableBuilder) else 3)
+        format_version = builder.metadata.format_version if isinstance(builder, TableBuilder) else 3
+        self.schema.validate(format_version)  # A view accepts the types of all table formats.
         schemas = builder.metadata.schemas
         builder.last_added["schema_id"] = add_or_reuse(schemas, self.schema, "schema_id", self.schema.has_same_columns)
         if isinstance(builder, TableBuilder):
@@ -136,7 +138,9 @@ class RemoveSchemas(Update, tag="remove-schemas"):
 
     def apply(self, table: TableBuilder) -> None:
         require(table.metadata.current_schema_id not in self.schema_ids, "Cannot remove the current schema")
-        table.metadata.schemas = [each for each in table.metadata.schemas if each.schema_id not in self.schema_ids]
+        table.metadata.schemas = [
+            schema for schema in table.metadata.schemas if schema.schema_id not in self.schema_ids
+        ]
 
 
 class AddSpec(Update, tag="add-spec"):
@@ -149,7 +153,8 @@ class AddSpec(Update, tag="add-spec"):
         is_v1 = metadata.format_version == 1
         spec = self.spec.with_field_ids() if is_v1 else self.spec.with_field_ids(metadata.last_partition_id)
         spec.validate(table.current_schema.columns())
-        is_sequential = all(each.field_id == at for at, each in enumerate(spec.fields, FIRST_PARTITION_FIELD_ID))
+        numbered_fields = enumerate(spec.fields, FIRST_PARTITION_FIELD_ID)
+        is_sequential = all(field.field_id == expected_id for expected_id, field in numbered_fields)
         require(is_sequential or not is_v1, "Spec does not use sequential IDs that are required in v1")
         table.last_added["spec_id"] = add_or_reuse(metadata.partition_specs, spec, "spec_id", spec.is_compatible_with)
         table.update_last_partition_id()
@@ -172,7 +177,7 @@ class RemovePartitionSpecs(Update, tag="remove-partition-specs"):
     def apply(self, table: TableBuilder) -> None:
         metadata = table.metadata
         require(metadata.default_spec_id not in self.spec_ids, "Cannot remove the default partition spec")
-        metadata.partition_specs = [each for each in metadata.partition_specs if each.spec_id not in self.spec_ids]
+        metadata.partition_specs = [spec for spec in metadata.partition_specs if spec.spec_id not in self.spec_ids]
 
 
 class AddSortOrder(Update, tag="add-sort-order"):
@@ -184,10 +189,12 @@ class AddSortOrder(Update, tag="add-sort-order"):
         order = self.sort_order
         orders = table.metadata.sort_orders
         order.validate(table.current_schema.columns())
-        if not order.fields and all(each.order_id for each in orders):
+        # The ID 0 is reserved for the order without fields.
+        has_unsorted_order = any(existing.order_id == 0 for existing in orders)
+        if not order.fields and not has_unsorted_order:
             orders.append(SortOrder())
         table.last_added["order_id"] = add_or_reuse(
-            orders, order, "order_id", lambda each: each.fields == order.fields, first_id=1
+            orders, order, "order_id", lambda existing: existing.fields == order.fields, first_id=1
         )
 
 
@@ -209,26 +216,29 @@ class AddSnapshot(Update, tag="add-snapshot"):
     def apply(self, table: TableBuilder) -> None:
         metadata = table.metadata
         snapshot = decode(self.snapshot, Snapshot)
-        number = snapshot.snapshot_id
+        snapshot_id = snapshot.snapshot_id
         sequence = snapshot.sequence_number
-        last = metadata.last_sequence_number
-        require(number not in table.snapshots and number != -1, f"Snapshot already exists for id: {number}")
+        last_sequence = metadata.last_sequence_number
+        is_new_id = snapshot_id not in table.snapshots and snapshot_id != NO_SNAPSHOT_ID
+        require(is_new_id, f"Snapshot already exists for id: {snapshot_id}")
         has_manifests = snapshot.manifest_list is not None or (metadata.format_version == 1 and snapshot.manifests)
         require(has_manifests, "Cannot add a snapshot: manifest-list is missing")
         if metadata.format_version > 1:
-            stale = f"Cannot add snapshot with sequence number {sequence} older than last sequence number {last}"
-            require(sequence > last or snapshot.parent_snapshot_id is None, stale, COMMIT_FAILED)
-            metadata.last_sequence_number = max(sequence, last)
+            message = (
+                f"Cannot add snapshot with sequence number {sequence} older than last sequence number {last_sequence}"
+            )
+            require(sequence > last_sequence or snapshot.parent_snapshot_id is None, message, COMMIT_FAILED)
+            metadata.last_sequence_number = max(sequence, last_sequence)
         if metadata.format_version > 2:
-            first = snapshot.first_row_id
-            rows = snapshot.added_rows
+            has_row_lineage = snapshot.first_row_id is not None and snapshot.added_rows is not None
+            require(has_row_lineage, "Cannot add a snapshot: first-row-id or added-rows is null")
+            first_row_id = snapshot.first_row_id or 0
             next_id = metadata.next_row_id or 0
-            require(first is not None and rows is not None, "Cannot add a snapshot: first-row-id or added-rows is null")
-            stale = f"Cannot add a snapshot, first-row-id is behind table next-row-id: {first} < {next_id}"
-            require((first or 0) >= next_id, stale, COMMIT_FAILED)
-            metadata.next_row_id = (first or 0) + (rows or 0)
-        table.snapshots[number] = self.snapshot
-        table.added_snapshots[number] = snapshot
+            message = f"Cannot add a snapshot, first-row-id is behind table next-row-id: {first_row_id} < {next_id}"
+            require(first_row_id >= next_id, message, COMMIT_FAILED)
+            metadata.next_row_id = first_row_id + (snapshot.added_rows or 0)
+        table.snapshots[snapshot_id] = self.snapshot
+        table.added_snapshots[snapshot_id] = snapshot
 
 
 class SetSnapshotRef(Update, tag="set-snapshot-ref"):
@@ -244,23 +254,25 @@ class SetSnapshotRef(Update, tag="set-snapshot-ref"):
     def apply(self, table: TableBuilder) -> None:
         metadata = table.metadata
         name = self.ref_name
-        number = self.snapshot_id
-        ref = decode(encode(self), SnapshotRef)
+        snapshot_id = self.snapshot_id
+        ref = decode(encode(self), SnapshotRef)  # Validates the fields that the two types share.
         old = metadata.refs.get(name)
-        require(number in table.snapshots, f"Cannot set {name} to unknown snapshot: {number}")
+        require(snapshot_id in table.snapshots, f"Cannot set {name} to unknown snapshot: {snapshot_id}")
         has_retention = ref.min_snapshots_to_keep or ref.max_snapshot_age_ms
-        require(ref.type == "branch" or not (name == MAIN or has_retention), f"Reference {name} must be a branch")
+        must_be_branch = name == MAIN or has_retention
+        require(ref.type == "branch" or not must_be_branch, f"Reference {name} must be a branch")
         metadata.refs[name] = ref
-        if name != MAIN or (old and old.snapshot_id == number):
+        has_moved = old is None or old.snapshot_id != snapshot_id
+        if name != MAIN or not has_moved:
             return
         log = metadata.snapshot_log
-        added = table.added_snapshots.get(number)
+        added = table.added_snapshots.get(snapshot_id)
         if log and log[-1].snapshot_id in table.added_snapshots:
             log.pop()  # Readers never saw that snapshot as the current one.
         time_ms = added.timestamp_ms if added else table.now_ms
         if log and time_ms < log[-1].timestamp_ms - CLOCK_SKEW_MS_MAX:
             time_ms = log[-1].timestamp_ms
-        log.append(SnapshotLogEntry(time_ms, number))
+        log.append(SnapshotLogEntry(time_ms, snapshot_id))
 
 
 class RemoveSnapshotRef(Update, tag="remove-snapshot-ref"):
@@ -280,8 +292,8 @@ class RemoveSnapshots(Update, tag="remove-snapshots"):
     def apply(self, table: TableBuilder) -> None:
         metadata = table.metadata
         ids = self.snapshot_ids
-        for number in ids & table.snapshots.keys():
-            del table.snapshots[number]
+        for snapshot_id in ids & table.snapshots.keys():
+            del table.snapshots[snapshot_id]
             table.has_removed_snapshots = True
         metadata.refs = {name: ref for name, ref in metadata.refs.items() if ref.snapshot_id not in ids}
         metadata.statistics = _without(metadata.statistics, ids)

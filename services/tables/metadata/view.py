@@ -46,7 +46,7 @@ class ViewVersion(Document, omit_defaults=True):
 
     @property
     def dialects(self) -> list[str]:
-        return [each.dialect.lower() for each in self.representations]
+        return [representation.dialect.lower() for representation in self.representations]
 
     def has_same_definition(self, other: "ViewVersion") -> bool:
         return replace(self, version_id=other.version_id, timestamp_ms=other.timestamp_ms) == other
@@ -80,7 +80,9 @@ class ViewBuilder:
         self.now_ms = now_ms
         self.last_added: dict[str, int] = {}
         self.added_versions: set[int] = set()
-        self._previous = next((v for v in metadata.versions if v.version_id == metadata.current_version_id), None)
+        current = (version for version in metadata.versions if version.version_id == metadata.current_version_id)
+        self._previous = next(current, None)
+        """The version that was current before this commit, or None for a new view."""
         self._extra_fields: dict[str, Raw] = {}
 
     @classmethod
@@ -113,16 +115,25 @@ class ViewBuilder:
         if current is not self._previous:
             time_ms = current.timestamp_ms if current.version_id in self.added_versions else self.now_ms
             metadata.version_log.append(VersionLogEntry(time_ms, current.version_id))
-        if self._previous and metadata.properties.get(DROP_DIALECT_PROPERTY, "").lower() != "true":
+        may_drop_dialects = metadata.properties.get(DROP_DIALECT_PROPERTY, "").lower() == "true"
+        if self._previous and not may_drop_dialects:
             lost = sorted({*self._previous.dialects} - {*current.dialects})
             require(
                 not lost, f"Cannot replace view due to loss of view dialects ({DROP_DIALECT_PROPERTY}=false): {lost}"
             )
+        self._expire_versions(current)
+        return encode_file(metadata, self._extra_fields)
+
+    def _expire_versions(self, current: ViewVersion) -> None:
+        """Removes the versions beyond the history size, and the log up to the last mention of a removed version."""
+        metadata = self.metadata
         size = integer_property(metadata.properties, "version.history.num-entries", VERSIONS_KEPT_DEFAULT)
         require(size, "version.history.num-entries must be positive but was 0")
-        newest_first = sorted(metadata.versions, key=lambda each: (each is current, each.version_id), reverse=True)
-        kept = {each.version_id for each in newest_first[: max(size, len({*self.added_versions, current.version_id}))]}
-        metadata.versions = [each for each in metadata.versions if each.version_id in kept]
-        gaps = (at for at, entry in enumerate(metadata.version_log) if entry.version_id not in kept)
-        del metadata.version_log[: max(gaps, default=-1) + 1]
-        return encode_file(metadata, self._extra_fields)
+        retained_count = max(size, len({*self.added_versions, current.version_id}))
+        # The current version comes first, followed by the others from newest to oldest.
+        ranked = sorted(metadata.versions, key=lambda version: (version is current, version.version_id), reverse=True)
+        retained_ids = {version.version_id for version in ranked[:retained_count]}
+        metadata.versions = [version for version in metadata.versions if version.version_id in retained_ids]
+        gaps = [index for index, entry in enumerate(metadata.version_log) if entry.version_id not in retained_ids]
+        if gaps:
+            del metadata.version_log[: gaps[-1] + 1]

@@ -60,8 +60,8 @@ class _ScaledDecimal(Struct, forbid_unknown_fields=True):
 
 def convert_cell(raw: Raw, column: Column, schema: ConnectSchema, *, is_change_event: bool) -> Any:
     """Returns the Python value for a column. Raises ValueError, ArithmeticError or one of DECODE_ERRORS."""
-    first = memoryview(raw)[0]
-    if first == ord("n"):
+    first = memoryview(raw)[0]  # The first byte of a JSON value determines its type.
+    if first == ord("n"):  # null
         return None
     if column.kind == "json":
         is_document = schema.name == JSON_TYPE and first == ord('"')
@@ -72,15 +72,19 @@ def convert_cell(raw: Raw, column: Column, schema: ConnectSchema, *, is_change_e
         except msgspec.ValidationError:
             raise ValueError(f"expected {column.kind}, not an array or an object") from None
         value = _decode_decimal(scaled.value, scaled.scale)
-    elif isinstance(value := _decode_scalar(raw), str):
-        if schema.name == _DECIMAL_TYPE:
+    else:
+        value = _decode_scalar(raw)
+        if not isinstance(value, str):
+            if column.kind == "string" and schema.name != _DECIMAL_TYPE:
+                raise ValueError("expected a string")
+        elif schema.name == _DECIMAL_TYPE:
             value = _decode_decimal(value, int(schema.parameters.get("scale", "")))
-        elif column.encoding == "base64" and not schema.type:
-            value = _decode_decimal(value, column.scale)
-        elif is_change_event and not schema.type and not column.encoding and column.kind in _NUMBER_KINDS:
-            _reject_ambiguous_number(value)
-    elif column.kind == "string" and schema.name != _DECIMAL_TYPE:
-        raise ValueError("expected a string")
+        elif not schema.type:
+            # Without a schema, only the declaration can state how a string encodes a number.
+            if column.encoding == "base64":
+                value = _decode_decimal(value, column.scale)
+            elif is_change_event and not column.encoding and column.kind in _NUMBER_KINDS:
+                _reject_ambiguous_number(value)
     return _CONVERSIONS[column.kind](value, column, schema)
 
 
@@ -88,12 +92,14 @@ def _decode_decimal(text: str, scale: int) -> Decimal:
     """Decodes Kafka Connect's Base64 of the unscaled value, in big-endian two's complement."""
     if not 0 < len(text) <= DIGITS_MAX or abs(scale) > DIGITS_MAX:
         raise ValueError("the decimal is empty or has too many digits")
-    return Decimal(int.from_bytes(b64decode(text, validate=True), signed=True)).scaleb(-scale, _EXACT)
+    unscaled = int.from_bytes(b64decode(text, validate=True), signed=True)
+    return Decimal(unscaled).scaleb(-scale, _EXACT)
 
 
 def _reject_ambiguous_number(text: str) -> None:
     """Raises ValueError if a string is valid in both of Debezium's encodings of decimals, as `1234` is."""
-    if len(text) % 4 == 0 and text.replace("+", "").isalnum() and _NUMBER.fullmatch(text):
+    may_be_base64 = len(text) % 4 == 0 and text.replace("+", "").isalnum()
+    if may_be_base64 and _NUMBER.fullmatch(text):
         raise ValueError("the string can be a number or Base64; declare decimal(P,S)/text or decimal(P,S)/base64")
 
 
@@ -162,12 +168,15 @@ def _find_unit(column: Column, schema: ConnectSchema, units_us: dict[str, int | 
 def _to_instant(value: object, column: Column, schema: ConnectSchema) -> datetime:
     """Returns a time in UTC, which is also the zone of a time without an offset."""
     try:
-        if isinstance(value, str) and not (column.encoding and _NUMBER.fullmatch(value)):
-            parsed = _parse_instant(value)
-            return parsed.astimezone(UTC) if parsed.tzinfo else parsed.replace(tzinfo=UTC)
+        if isinstance(value, str):
+            is_number = column.encoding and _NUMBER.fullmatch(value)  # A number in a string needs a declared unit.
+            if not is_number:
+                parsed = _parse_instant(value)
+                return parsed.astimezone(UTC) if parsed.tzinfo else parsed.replace(tzinfo=UTC)
         number = _to_number(value, "a time")
         unit_us = _find_unit(column, schema, _INSTANT_UNITS_US) or _infer_unit(number, column)
-        return _EPOCH + timedelta(microseconds=round(_EXACT.multiply(number, unit_us)))
+        epoch_us = round(_EXACT.multiply(number, unit_us))
+        return _EPOCH + timedelta(microseconds=epoch_us)
     except OverflowError:
         raise ValueError("the time is outside the years 1 to 9999") from None
 
@@ -184,7 +193,10 @@ def _infer_unit(number: Decimal, column: Column) -> int | Decimal:
     if column.kind == "date":
         return _DAY_US
     for unit_us in _UNIT_US.values():
-        if not number or INFERRED_S_MIN * 10**6 <= _EXACT.multiply(number, unit_us) < INFERRED_S_MAX * 10**6:
+        if not number:  # Zero is the same time in every unit.
+            return unit_us
+        epoch_us = _EXACT.multiply(number, unit_us)
+        if INFERRED_S_MIN * 10**6 <= epoch_us < INFERRED_S_MAX * 10**6:
             return unit_us
     raise ValueError(f"the unit of the time is unknown; declare it, as in {column.kind}/ms")
 
@@ -194,7 +206,7 @@ def _to_timestamp(value: object, column: Column, schema: ConnectSchema) -> datet
 
 
 def _to_date(value: object, column: Column, schema: ConnectSchema) -> date:
-    if isinstance(value, str) and value[10:] == "Z":  # Debezium's IsoDate.
+    if isinstance(value, str) and value[10:] == "Z":  # Debezium's IsoDate has the form YYYY-MM-DDZ.
         value = value[:10]
     instant = _to_instant(value, column, schema)
     has_offset = isinstance(value, str) and not _NUMBER.fullmatch(value) and _parse_instant(value).utcoffset()
@@ -205,13 +217,17 @@ def _to_date(value: object, column: Column, schema: ConnectSchema) -> date:
 
 def _to_time(value: object, column: Column, schema: ConnectSchema) -> time:
     if isinstance(value, str):
-        if not _TIME.fullmatch(value) or value.startswith("24") or (parsed := time.fromisoformat(value)).utcoffset():
+        has_valid_form = _TIME.fullmatch(value) and not value.startswith("24")
+        parsed = time.fromisoformat(value) if has_valid_form else None
+        if parsed is None or parsed.utcoffset():
             raise ValueError("expected a time of day in ISO 8601 format, in UTC or without an offset")
         return parsed.replace(tzinfo=None)
     number = _to_number(value, "a time of day")
-    if (unit_us := _find_unit(column, schema, _TIME_UNITS_US)) is None:
+    unit_us = _find_unit(column, schema, _TIME_UNITS_US)
+    if unit_us is None:
         raise ValueError("the unit of the time is unknown; declare it, as in time/us")
-    if not 0 <= (time_us := round(_EXACT.multiply(number, unit_us))) < _DAY_US:
+    time_us = round(_EXACT.multiply(number, unit_us))
+    if not 0 <= time_us < _DAY_US:
         raise ValueError("the time of day is negative, or 24:00 or later")
     return (_EPOCH + timedelta(microseconds=time_us)).time()
 

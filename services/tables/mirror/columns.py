@@ -59,14 +59,16 @@ class Column(Struct, frozen=True):
 def split_schema(text: str) -> tuple[Declaration, ...]:
     """Splits the text of `--schema`. A declaration without a colon has an empty first part."""
     declarations: list[Declaration] = []
-    if text:
-        for part in text.split(","):
-            if declarations and _DECIMAL_START.fullmatch(declarations[-1][1]):
-                field, start = declarations.pop()
-                declarations.append((field, f"{start},{part.rstrip()}"))
-            else:
-                field, _, column_type = part.rpartition(":")
-                declarations.append((field.strip(), column_type.strip()))
+    if not text:
+        return ()
+    for part in text.split(","):
+        if declarations:
+            field, previous_type = declarations[-1]
+            if _DECIMAL_START.fullmatch(previous_type):  # This comma was the one inside `decimal(P,S)`.
+                declarations[-1] = (field, f"{previous_type},{part.rstrip()}")
+                continue
+        field, _, column_type = part.rpartition(":")
+        declarations.append((field.strip(), column_type.strip()))
     return tuple(declarations)
 
 
@@ -89,7 +91,7 @@ def column_name(field: str) -> str:
 def parse_columns(declarations: Sequence[Declaration]) -> tuple[Column, ...]:
     """Raises CatalogError if a declaration is invalid."""
     require(len(declarations) <= COLUMNS_MAX, f"a mirror has at most {COLUMNS_MAX} columns")
-    columns = tuple(_parse_column(*each) for each in declarations)
+    columns = tuple(_parse_column(field, column_type) for field, column_type in declarations)
     names = set[str]()
     for column in columns:
         folded = column.name.lower()
@@ -102,15 +104,14 @@ def parse_columns(declarations: Sequence[Declaration]) -> tuple[Column, ...]:
 
 
 def _parse_column(field: str, column_type: str) -> Column:
-    length = f"1 to {NAME_CHARACTERS_MAX} printable characters other than , and ="
-    require(len(field) <= 2 * NAME_CHARACTERS_MAX + 1, f"the column {field[:80]!r} needs {length}")
+    invalid = f"the column {field[:80]!r} needs 1 to {NAME_CHARACTERS_MAX} printable characters other than , and ="
+    require(len(field) <= 2 * NAME_CHARACTERS_MAX + 1, invalid)  # The longest NAME=PATH.
+    require(field == field.strip() and field.isprintable(), invalid)
     name = column_name(field)
     path = field.split("=", 1)[-1].strip()
     for text in (name, path):
-        is_valid = 0 < len(text) <= NAME_CHARACTERS_MAX and text.isprintable() and {",", "="}.isdisjoint(text)
-        require(
-            is_valid and field == field.strip() and field.isprintable(), f"the column {field[:80]!r} needs {length}"
-        )
+        require(0 < len(text) <= NAME_CHARACTERS_MAX, invalid)
+        require(text.isprintable() and "," not in text and "=" not in text, invalid)
     require("." not in name, f"the column name {name} must not contain a dot")
     levels = path.split(".")
     require(all(levels) and len(levels) <= PATH_LEVELS_MAX, f"the path {path} needs 1 to {PATH_LEVELS_MAX} field names")

@@ -9,9 +9,10 @@ from services.tables.state import CatalogState
 
 def check_topic(state: CatalogState, mirror: Mirror) -> None:
     """Raises CatalogError if the table has a mirror of another topic."""
-    if found := state.mirrors.get(mirror.table):
-        message = f"the table {mirror.table} mirrors the topic {found[0].topic}; choose another table"
-        require(found[0].topic == mirror.topic, message, errors.ALREADY_EXISTS)
+    if mirror.table in state.mirrors:
+        existing, _ = state.mirrors[mirror.table]
+        message = f"the table {mirror.table} mirrors the topic {existing.topic}; choose another table"
+        require(existing.topic == mirror.topic, message, errors.ALREADY_EXISTS)
 
 
 class StartMirror(Command[CatalogState, None], tag="StartMirror"):
@@ -32,7 +33,8 @@ class StopMirror(Command[CatalogState, None], tag="StopMirror"):
     table: str
 
     def apply(self, state: CatalogState) -> None:
-        require(state.mirrors.pop(self.table, None), f"the table {self.table} has no mirror", errors.NOT_FOUND)
+        removed = state.mirrors.pop(self.table, None)
+        require(removed, f"the table {self.table} has no mirror", errors.NOT_FOUND)
 
 
 class SetMirrorStatus(Command[CatalogState, None], tag="SetMirrorStatus"):
@@ -43,5 +45,8 @@ class SetMirrorStatus(Command[CatalogState, None], tag="SetMirrorStatus"):
     status: MirrorStatus
 
     def apply(self, state: CatalogState) -> None:
-        if (found := state.mirrors.get(self.table)) and found[0].id == self.mirror_id and found[1].state != "failed":
-            state.mirrors[self.table] = found[0], self.status
+        if self.table not in state.mirrors:
+            return
+        mirror, status = state.mirrors[self.table]
+        if mirror.id == self.mirror_id and status.state != "failed":
+            state.mirrors[self.table] = mirror, self.status

@@ -36,7 +36,9 @@ RETENTION = {COUNT_PROPERTY: "100", AGE_PROPERTY: "600000"}
 BATCH_BYTES_MAX = 64 << 20
 BATCH_S_MAX = 30.0
 ABSENCES_MIN = 3
-"""The answers after which a topic counts as missing. A broker without a leader can have an outdated catalog."""
+"""The number of "not found" responses after which a topic counts as missing. A broker without a leader can have an
+outdated catalog.
+"""
 TRUNCATION_S_MIN = 60.0
 """The time for which a topic must end before the table's offsets. A deposed leader briefly reports an old end."""
 
@@ -109,12 +111,14 @@ class Copier:
         self._observed.topic_id = self._topic.id
         self._observed.offsets = offsets
         for partition, earliest in self._topic.earliest.items():
-            if (offset := offsets.get(partition, 0)) < earliest:
+            offset = offsets.get(partition, 0)
+            if offset < earliest:
                 raise MirrorFailed(
                     f"offsets {offset} to {earliest - 1} of partition {partition} were deleted from the topic {topic} "
                     f"before they were mirrored; {NEW_TABLE}, or raise the table property {OFFSETS_PROPERTY}"
                 )
-        if all(offset <= self._topic.latest.get(partition, 0) for partition, offset in offsets.items()):
+        is_truncated = any(offset > self._topic.latest.get(partition, 0) for partition, offset in offsets.items())
+        if not is_truncated:
             self._observed.truncated_s = None
         elif self._observed.truncated_s is None:
             self._observed.truncated_s = self._clock.monotonic_s()
@@ -125,8 +129,9 @@ class Copier:
         """Appends the records up to the offsets of the last `poll_topic`, or as many as fit into one batch."""
         table = self.table
         start = self._offsets()
-        first = dict.fromkeys(self._topic.latest, 0) | start  # A partition that is added later must be complete.
-        end = dict(first)
+        # A partition that the table does not know yet is read from offset 0, so that none of its records is skipped.
+        initial = dict.fromkeys(self._topic.latest, 0) | start
+        end = dict(initial)  # `TopicReader.read` advances these offsets.
         batches = []
         size = 0
         schema_id = table.metadata.current_schema_id
@@ -137,7 +142,7 @@ class Copier:
             size += batches[-1].nbytes
             if size >= BATCH_BYTES_MAX or self._clock.monotonic_s() > deadline_s:
                 break
-        if end == first:
+        if end == initial:
             raise TimeoutError(f"the brokers returned no records of the topic {self._mirror.topic}")
         files = write_batches(table, batches)
         # Topic IDs are never reused, so an unchanged ID proves that all records came from the table's topic.
@@ -178,8 +183,10 @@ class Copier:
             table = self._catalog.load_table(self._mirror.table)
         except NoSuchTableError:
             table = self._create_table()
+        # `plan_layout` takes the catalog's schema type, so pyiceberg's schemas are converted through JSON.
         schemas = {
-            each.schema_id: msgspec.json.decode(each.model_dump_json(), type=Schema) for each in table.metadata.schemas
+            stored.schema_id: msgspec.json.decode(stored.model_dump_json(), type=Schema)
+            for stored in table.metadata.schemas
         }
         schema = schemas[table.metadata.current_schema_id]
         layout = plan_layout(self._mirror, table.format_version, table.properties, schema, list(schemas.values()))
@@ -188,13 +195,15 @@ class Copier:
             self._initialize_offsets(table)
         existing = {field.name for field in schema.fields}
         with table.transaction() as transaction:
-            if missing := [field for field in table_schema(layout).fields if field.name not in existing]:
+            missing = [field for field in table_schema(layout).fields if field.name not in existing]
+            if missing:
                 with transaction.update_schema() as update:
                     for field in missing:
                         update.add_column(field.name, field.field_type)
             field_ids = {field.name: field.field_id for field in transaction.table_metadata.schema().fields}
             properties = layout.properties(self._mirror.id, field_ids)
-            if not properties.items() <= table.properties.items():
+            has_properties = properties.items() <= table.properties.items()
+            if not has_properties:
                 transaction.set_properties(properties)
         if not missing and table.metadata.current_schema_id == schema.schema_id:
             return table, layout
@@ -207,9 +216,8 @@ class Copier:
             with suppress(NamespaceAlreadyExistsError):
                 self._catalog.create_namespace(levels[:depth])
         schema = table_schema(layout)
-        field_ids = {
-            field.name: number for number, field in enumerate(schema.fields, 1)
-        }  # As the catalog assigns them.
+        # The catalog numbers the columns of a new table from 1.
+        field_ids = {field.name: field_id for field_id, field in enumerate(schema.fields, 1)}
         properties = {TOPIC_PROPERTY: self._mirror.topic, TOPIC_ID_PROPERTY: self._topic.id, **RETENTION}
         properties[OFFSETS_PROPERTY] = format_offsets(self._observed.start_offsets(self._topic))
         properties |= layout.properties(self._mirror.id, field_ids)

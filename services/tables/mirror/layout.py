@@ -58,8 +58,10 @@ class Layout(Struct, frozen=True):
 
     def column_types(self) -> dict[str, str]:
         """Returns the Iceberg type of each column that the mirror writes, in the order of a new table."""
-        declared = {column.name: column.iceberg_type for column in self.columns}
-        return declared | dict([_EXTENDED_MARK] if self.is_extended else []) | RECORD_COLUMNS
+        types = {column.name: column.iceberg_type for column in self.columns}
+        if self.is_extended:
+            types.update([_EXTENDED_MARK])
+        return types | RECORD_COLUMNS
 
     def properties(self, mirror_id: str, field_ids: Mapping[str, int]) -> dict[str, str]:
         """Returns the table properties that record this layout."""
@@ -86,19 +88,27 @@ def plan_layout(
     if text.count(",") > 2 * COLUMNS_MAX:  # A decimal's declaration contains a comma.
         raise MirrorFailed(f"the table property {SCHEMA_PROPERTY} is invalid: it has more than {COLUMNS_MAX} columns")
     entries = split_schema(text)
-    stored = {column_name(each[0]): each for each in entries if each != _EXTENDED_MARK}
+    # `stored` has the columns that the table's property lists, and `declared` those of the mirror's definition.
+    stored = {
+        column_name(field): (field, column_type)
+        for field, column_type in entries
+        if (field, column_type) != _EXTENDED_MARK
+    }
     declared = {column_name(field) for field, _ in mirror.columns}
     for name, new_name in _find_renamed_columns(schema, history, stored).items():
         if new_name not in declared:
+            stored_field, stored_type = stored[name]
+            _, _, path = stored_field.rpartition("=")
             raise MirrorFailed(
                 f"the column {name} was renamed to {new_name}; rename it back, or declare it in --schema as "
-                f"{new_name}={stored[name][0].rpartition('=')[2]}:{stored[name][1]}"
+                f"{new_name}={path}:{stored_type}"
             )
     written = {*(declared or stored), OPERATION_COLUMN, *RECORD_COLUMNS}
     _check_field_ids(mirror.id, properties.get(FIELD_IDS_PROPERTY, ""), fields, written)
-    filled = {name: each for name, each in stored.items() if name in fields}
-    if declared and (omitted := sorted(filled.keys() - declared)):
-        raise MirrorFailed(f"--schema lacks the column {omitted[0]}; add it, or drop the column from the table")
+    filled = {name: declaration for name, declaration in stored.items() if name in fields}
+    omitted = filled.keys() - declared
+    if declared and omitted:
+        raise MirrorFailed(f"--schema lacks the column {min(omitted)}; add it, or drop the column from the table")
     declarations = mirror.columns or tuple(filled.values())
     if _EXTENDED_MARK in entries or not is_strict(declarations):
         layout = Layout(declarations, EXTENDED_DECODING)
@@ -115,8 +125,13 @@ def _find_renamed_columns(schema: Schema, history: Sequence[Schema], names: Coll
     """Returns the current name of each of the columns `names` that the table has only under another name."""
     current = {field.id: field.name for field in schema.fields}
     absent = set(names).difference(current.values())
-    schemas = sorted(history, key=lambda each: each.schema_id) if absent else ()
-    last_ids = {field.name: field.id for each in schemas for field in each.fields if field.name in absent}
+    if not absent:
+        return {}
+    last_ids = {}  # The field ID that each absent name had most recently.
+    for past_schema in sorted(history, key=lambda past: past.schema_id):
+        for field in past_schema.fields:
+            if field.name in absent:
+                last_ids[field.name] = field.id
     return {name: current[field_id] for name, field_id in last_ids.items() if field_id in current}
 
 
@@ -139,11 +154,13 @@ def _check_field_ids(mirror_id: str, text: str, fields: Mapping[str, Field], wri
 def _check_types(wanted: Mapping[str, str], fields: Mapping[str, Field]) -> None:
     missing = {name.lower(): name for name in wanted if name not in fields}
     for name, field in fields.items():
-        if name in wanted and (actual := _format_type(field.type)) != wanted[name]:
-            raise MirrorFailed(
-                f"the column {name} has the type {actual} in the table, not {wanted[name]}; correct --schema, or "
-                f"{NEW_TABLE}"
-            )
+        if name in wanted:
+            actual = _format_type(field.type)
+            if actual != wanted[name]:
+                raise MirrorFailed(
+                    f"the column {name} has the type {actual} in the table, not {wanted[name]}; correct --schema, or "
+                    f"{NEW_TABLE}"
+                )
         if field.required and name not in wanted:
             raise MirrorFailed(f"the column {name} is required, but the mirror does not fill it; make it optional")
         if name.lower() in missing:
@@ -154,7 +171,7 @@ def _format_type(kind: Type) -> str:
     """Returns a type in the notation of `RECORD_COLUMNS`, which has no field IDs."""
     match kind:
         case StructType():
-            fields = (f"{each.name}:{_format_type(each.type)}" for each in kind.fields)
+            fields = (f"{field.name}:{_format_type(field.type)}" for field in kind.fields)
             return f"struct<{','.join(fields)}>"
         case ListType():
             return f"list<{_format_type(kind.element)}>"

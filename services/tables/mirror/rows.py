@@ -22,16 +22,16 @@ _HEADER = types.StructType(
     types.NestedField(101, "key", types.StringType()), types.NestedField(102, "value", types.BinaryType())
 )
 _HEADERS = types.ListType(100, _HEADER, element_required=False)
+_FIRST_COLUMN_ID = 1000
+"""The first provisional field ID of the columns. It avoids the IDs inside `_HEADERS`."""
 
 
 def table_schema(layout: Layout) -> Schema:
     """Returns the schema of a mirror's table. The catalog assigns the final field IDs."""
-    return Schema(
-        *(
-            types.NestedField(1000 + index, name, _HEADERS if name == "_headers" else kind)
-            for index, (name, kind) in enumerate(layout.column_types().items())
-        )
-    )
+    fields = []
+    for field_id, (name, kind) in enumerate(layout.column_types().items(), _FIRST_COLUMN_ID):
+        fields.append(types.NestedField(field_id, name, _HEADERS if name == "_headers" else kind))
+    return Schema(*fields)
 
 
 class RowDecoder:
@@ -40,13 +40,16 @@ class RowDecoder:
     def __init__(self, layout: Layout, schema: pa.Schema) -> None:
         columns = layout.columns
         self._schema = schema
-        self._names = [column.name for column in columns] + ([OPERATION_COLUMN] if layout.is_extended else [])
-        self._values = ExtendedDecoder(columns) if layout.is_extended else StrictDecoder(columns)
+        self._names = [column.name for column in columns]
+        if layout.is_extended:
+            self._names.append(OPERATION_COLUMN)
+        self._value_decoder = ExtendedDecoder(columns) if layout.is_extended else StrictDecoder(columns)
 
     def decode(self, records: Sequence[Message]) -> pa.RecordBatch:
         """Returns one row per record. Raises MirrorFailed if a row has a null in a required column."""
         values = [record.value() for record in records]
-        times_ms = pa.array([record.timestamp()[1] for record in records], pa.int64())
+        timestamps = [record.timestamp() for record in records]
+        times_ms = pa.array([time_ms for _, time_ms in timestamps], pa.int64())
         is_valid = pc.and_(pc.greater_equal(times_ms, 0), pc.less_equal(times_ms, TIMESTAMP_MS_MAX))
         columns: dict[str, Any] = {
             "_partition": [record.partition() for record in records],
@@ -58,10 +61,12 @@ class RowDecoder:
         errors: list[str | None] = [None] * len(records)
         headers = []
         for index, record in enumerate(records):
-            if (time_ms := record.timestamp()[1]) > TIMESTAMP_MS_MAX or time_ms < NO_TIMESTAMP:
+            _, time_ms = timestamps[index]
+            if not NO_TIMESTAMP <= time_ms <= TIMESTAMP_MS_MAX:
                 errors[index] = f"the timestamp {time_ms} is outside the years 1970 to 9999"
-            if (found := read_headers(record)) is not INVALID_HEADERS:
-                headers.append(found)
+            record_headers = read_headers(record)
+            if record_headers is not INVALID_HEADERS:
+                headers.append(record_headers)
             else:
                 headers.append(None)
                 errors[index] = "a header name is not valid UTF-8"
@@ -79,8 +84,9 @@ class RowDecoder:
 
     def _decode_values(self, values: list[Any], errors: list[str | None]) -> dict[str, Any]:
         """Returns the declared columns, and replaces each value that fits them with None. A tombstone is all null."""
-        rows = [(None,) * len(self._names)] * len(values)
-        decoder = self._values
+        null_row = (None,) * len(self._names)
+        rows = [null_row] * len(values)
+        decoder = self._value_decoder
         for index, value in enumerate(values):
             if value is None:
                 continue
@@ -91,7 +97,8 @@ class RowDecoder:
                 errors[index] = str(error)[:ERROR_CHARACTERS_MAX]
                 if isinstance(decoder, ExtendedDecoder):
                     rows[index] = decoder.rejected_cells(value)
-        return dict(zip(self._names, zip(*rows, strict=True), strict=True))
+        columns = zip(*rows, strict=True)
+        return dict(zip(self._names, columns, strict=True))
 
 
 def _check_required(path: str, field: pa.Field, array: pa.Array) -> None:

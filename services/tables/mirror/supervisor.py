@@ -63,6 +63,7 @@ class MirrorSupervisor:
         self._overruns = Counter[tuple[str, str]]()
         """How often the worker has exceeded its memory limit, by mirror ID and running action."""
         self._last_overrun = ("", "")
+        """The mirror ID and the action of the latest overrun, or empty strings."""
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
@@ -71,7 +72,11 @@ class MirrorSupervisor:
             while True:
                 if not self._active_mirrors():
                     await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
-                elif problem := missing_extra_message() or await self._run_worker():
+                    continue
+                problem = missing_extra_message()
+                if not problem:
+                    problem = await self._run_worker()
+                if problem:
                     _log.warning("the mirror worker is not running", extra={"reason": problem})
                     for mirror in self._active_mirrors():
                         self._override_status(mirror, state="retrying", error=problem)
@@ -80,16 +85,20 @@ class MirrorSupervisor:
     def _active_mirrors(self) -> tuple[Mirror, ...]:
         """Returns the mirrors that this member must run, and fails those whose owner has lost a grant."""
         state = self._leader_state()
+        if state is None:
+            return ()
         access = self._access
         active = []
-        if state is not None:
-            for mirror, status in state.mirrors.values():
-                if status.state == "failed" or (mirror.owner and access is not None and access.directory is None):
-                    continue
-                if access is not None and (reason := check_owner(access, mirror)):
+        for mirror, status in state.mirrors.values():
+            if status.state == "failed":
+                continue
+            if access is not None:
+                if mirror.owner and access.directory is None:
+                    continue  # The owner's grants cannot be checked without the user directory.
+                if reason := check_owner(access, mirror):
                     self._override_status(mirror, state="failed", error=f"{reason}; start the mirror again")
-                else:
-                    active.append(mirror)
+                    continue
+            active.append(mirror)
         return tuple(active)
 
     async def _run_worker(self) -> str:
@@ -106,7 +115,10 @@ class MirrorSupervisor:
             async with TaskScope("worker") as scope:
                 reading = scope.spawn(self._read_reports(process.stdout), name="reports")
                 sent = None
-                while not reading.done() and (mirrors := self._active_mirrors()):
+                while not reading.done():
+                    mirrors = self._active_mirrors()
+                    if not mirrors:
+                        break
                     assignment = self._assignment(mirrors)
                     if assignment != sent and not process.stdin.is_closing():
                         sent = assignment
@@ -119,15 +131,23 @@ class MirrorSupervisor:
             with suppress(ProcessLookupError):
                 process.kill()
             await process.wait()
-        return problem and f"the worker process {problem} (exit code {process.returncode})"
+        if not problem:
+            return ""
+        return f"the worker process {problem} (exit code {process.returncode})"
 
     def _assignment(self, mirrors: tuple[Mirror, ...]) -> Assignment:
         interval_s = self._settings.maintenance_interval_s
         bytes_max = self._settings.worker_memory_bytes_max
         # Other mirrors may have held the memory, so copying gets a second attempt, as a new worker's first step.
-        skipped = frozenset(key for key, count in self._overruns.items() if count > 1 or key[1] != COPYING)
+        skipped = frozenset(
+            (mirror_id, action)
+            for (mirror_id, action), count in self._overruns.items()
+            if count > 1 or action != COPYING
+        )
+        # The mirror whose copying caused the last overrun sorts first.
         mirrors = tuple(sorted(mirrors, key=lambda mirror: (mirror.id, COPYING) != self._last_overrun))
-        return Assignment(self._connection(), mirrors, interval_s, bytes_max, skipped, bool(self._overruns))
+        is_maintenance_overdue = bool(self._overruns)
+        return Assignment(self._connection(), mirrors, interval_s, bytes_max, skipped, is_maintenance_overdue)
 
     async def _read_reports(self, stream: asyncio.StreamReader) -> str:
         """Collects reports until the worker fails, and returns how. Returns an empty string at the memory limit."""
@@ -151,8 +171,10 @@ class MirrorSupervisor:
 
     def _record_over_limit(self, report: Report) -> None:
         _log.warning("a mirror exceeded the memory limit", extra={"table": report.table, "action": report.over_limit})
-        ids = {mirror.id for mirror in self._active_mirrors()}
-        self._overruns = Counter({key: count for key, count in self._overruns.items() if key[0] in ids})
+        active_ids = {mirror.id for mirror in self._active_mirrors()}
+        for mirror_id, action in list(self._overruns):
+            if mirror_id not in active_ids:
+                del self._overruns[mirror_id, action]
         self._last_overrun = report.mirror_id, report.over_limit
         self._overruns[self._last_overrun] += 1
 
@@ -162,7 +184,10 @@ class MirrorSupervisor:
 
     def _stored_status(self, table: str) -> MirrorStatus | None:
         state = self._leader_state()
-        return state.mirrors[table][1] if state is not None and table in state.mirrors else None
+        if state is None or table not in state.mirrors:
+            return None
+        _, status = state.mirrors[table]
+        return status
 
     async def _replicate_reports(self) -> None:
         while True:

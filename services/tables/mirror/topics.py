@@ -24,8 +24,8 @@ REQUEST_TIMEOUT_S = 5.0
 STALL_S_MAX = 5.0
 """The time without progress after which a read ends, so that an unavailable partition does not block the others."""
 POLL_RECORDS = 16
+"""The records per poll. A poll is decoded before its size is known, and a record with the most headers takes 25 MB."""
 POLL_S = 0.05
-"""A poll is decoded before its size is known, and a record with the most headers takes 25 MB."""
 STEP_RECORDS = 5000
 STEP_BYTES = 16 << 20
 """The size at which `read` yields. The limits of the client library apply to compressed bytes."""
@@ -87,26 +87,30 @@ class TopicReader:
         self._admin: AdminClient | None = None
         self._consumer: Consumer | None = None
         self._position: object = None
-        """The topic ID and the offsets at which the consumer continues."""
+        """The topic ID and the offsets at which the consumer continues, or None if they are unknown."""
         self._stalled_topics: set[str] = set()
         """The IDs of the topics whose last read ended for lack of progress."""
         self._progress_s = 0.0
+        """The monotonic time at which the current read started or last made progress."""
         self._fetch_offsets: dict[str, int] = {}
+        """The next fetch offset of each partition in the client library's latest statistics."""
 
     def set_brokers(self, brokers: Sequence[str]) -> None:
         """Sets the addresses with which new connections start."""
-        if (servers := ",".join(brokers)) != self._settings.get("bootstrap.servers", ""):
+        servers = ",".join(brokers)
+        if servers != self._settings.get("bootstrap.servers", ""):
             self._settings["bootstrap.servers"] = servers
             self._admin = AdminClient(self._settings) if servers else None
 
     def describe(self, topic: str) -> TopicState:
         """Raises KafkaException, TopicNotFoundError, or LookupError if no broker is running."""
-        if (admin := self._admin) is None:
+        admin = self._admin
+        if admin is None:
             raise LookupError("no broker is running; `orrery up --services broker` starts them")
         admin.poll(0)  # This discards queued connection errors.
         try:
-            found = admin.describe_topics(TopicCollection([topic]), request_timeout=REQUEST_TIMEOUT_S)
-            description = found[topic].result()
+            futures = admin.describe_topics(TopicCollection([topic]), request_timeout=REQUEST_TIMEOUT_S)
+            description = futures[topic].result()
         except KafkaException as error:
             if error.args[0].code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
                 raise TopicNotFoundError(f"the topic {topic} does not exist") from None
@@ -137,7 +141,7 @@ class TopicReader:
             self.close_consumer()
             statistics = {"statistics.interval.ms": 500, "stats_cb": self._on_statistics} if has_stalled else {}
             self._consumer = Consumer(self._settings | _CONSUMER_SETTINGS | statistics)
-            self._consumer.assign([TopicPartition(topic, *position) for position in offsets.items()])
+            self._consumer.assign([TopicPartition(topic, partition, offset) for partition, offset in offsets.items()])
         try:
             yield from self._read_steps(self._consumer, state, offsets)
         finally:
@@ -153,7 +157,7 @@ class TopicReader:
 
     def _read_steps(self, consumer: Consumer, state: TopicState, offsets: dict[int, int]) -> Iterator[list[Message]]:
         self._progress_s = self._clock.monotonic_s()
-        first = dict(offsets)
+        initial_offsets = dict(offsets)
         while lag(offsets, state.latest):
             if self._clock.monotonic_s() - self._progress_s >= STALL_S_MAX:
                 self._stalled_topics.add(state.id)
@@ -164,13 +168,15 @@ class TopicReader:
             for message in _consume_step(consumer):
                 partition: Any = message.partition()
                 offset: Any = message.offset()
-                if (error := message.error()) is None:
+                error = message.error()
+                if error is None:
                     if offset >= offsets[partition]:
                         offsets[partition] = offset + 1
                         records.append(message)
                 elif error.code() == KafkaError._PARTITION_EOF:
                     offsets[partition] = max(offsets[partition], offset)
-                elif is_damaged := (error.code() == KafkaError._BAD_MSG and offsets != first):
+                elif error.code() == KafkaError._BAD_MSG and offsets != initial_offsets:
+                    is_damaged = True
                     break  # The next read starts at the damaged batch, so the broker verifies and repairs it.
                 else:
                     raise KafkaException(error)
@@ -192,10 +198,15 @@ def _consume_step(consumer: Consumer) -> list[Message]:
     messages: list[Message] = []
     size_bytes = 0
     while len(messages) < STEP_RECORDS and size_bytes < STEP_BYTES:
-        if not (polled := consumer.consume(POLL_RECORDS, 0 if messages else POLL_S)):
+        timeout_s = 0 if messages else POLL_S
+        polled = consumer.consume(POLL_RECORDS, timeout_s)
+        if not polled:
             break
         messages += polled
-        size_bytes += sum(map(len, polled)) + sum(map(len, filter(None, map(Message.key, polled))))
+        # `map` and `filter` avoid Python code for each record. The length of a message is that of its value.
+        keys = filter(None, map(Message.key, polled))
+        size_bytes += sum(map(len, polled))
+        size_bytes += sum(map(len, keys))
         for headers in filter(None, map(read_headers, polled)):
             size_bytes += sum([HEADER_BYTES + len(name) + len(value or b"") for name, value in headers])
     return messages

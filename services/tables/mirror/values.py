@@ -48,17 +48,19 @@ class StrictDecoder:
             for index, column in enumerate(columns)
         ]
         self._decode = msgspec.json.Decoder(msgspec.defstruct("Row", fields, gc=False)).decode
+        """Decodes a value to a struct whose field `f<index>` is the cell of the column at that index."""
         self._nulls = (None,) * len(columns)
 
     def decode(self, value: bytes) -> Cells:
         """Raises one of VALUE_ERRORS."""
         row = self._decode(value)
         for field, convert in self._conversions:
-            if (cell := getattr(row, field)) is not None:
+            cell = getattr(row, field)
+            if cell is not None:
                 setattr(row, field, convert(cell))
         cells = astuple(row)
         if cells == self._nulls:
-            # A row of nulls looks like a tombstone, so it must represent all of the value.
+            # A row of nulls looks like a tombstone. It is accepted only if the value has fields, and all are declared.
             names = _decode_fields(value).keys()
             if not names or not names <= self._paths:
                 raise ValueError(_NO_DATA)
@@ -72,20 +74,22 @@ class ExtendedDecoder:
         self._columns = columns
         self._paths = {column.path for column in columns}
         is_flat = len(self._paths) == len(columns) and all(map(_has_strict_form, columns))
-        self._strict = StrictDecoder(columns) if is_flat else None
+        self._fast_decoder = StrictDecoder(columns) if is_flat else None
         """A faster decoder, whose result is the same for any value that it accepts and that has no envelope."""
-        envelope = CONNECT_FIELDS | EVENT_FIELDS
-        self._row_indexes = [at for at, each in enumerate(columns) if each.path.partition(".")[0] not in envelope]
+        envelope_fields = CONNECT_FIELDS | EVENT_FIELDS
+        roots = [column.path.partition(".")[0] for column in columns]
+        self._row_indexes = [index for index, root in enumerate(roots) if root not in envelope_fields]
         """The positions of the columns that no envelope can fill."""
 
     def decode(self, value: bytes) -> Cells:
         """Raises one of VALUE_ERRORS."""
-        if self._strict is not None:
+        if self._fast_decoder is not None:
             try:
-                cells = self._strict.decode(value)
+                cells = self._fast_decoder.decode(value)
             except VALUE_ERRORS:
                 pass
             else:
+                # A value in one of these columns shows that the record has no envelope.
                 for index in self._row_indexes:
                     if cells[index] is not None:
                         return (*cells, None)
@@ -95,7 +99,7 @@ class ExtendedDecoder:
         cells = tuple([_read_cell(content, column) for column in self._columns])
         if cells.count(None) == len(cells):
             names = content.row.fields.keys() if content.row else None
-            if not (names and names <= self._paths):
+            if not names or not names <= self._paths:
                 raise ValueError(_NO_DATA)
         return (*cells, content.operation)
 
@@ -105,7 +109,8 @@ class ExtendedDecoder:
             operation = unwrap(value).operation
         except VALUE_ERRORS:
             operation = None
-        return (*[None] * len(self._columns), operation)
+        nulls = (None,) * len(self._columns)
+        return (*nulls, operation)
 
 
 def _read_cell(content: Unwrapped, column: Column) -> Any:
@@ -128,4 +133,5 @@ def _to_utc(time: datetime) -> datetime:
 
 
 def _to_text(raw: msgspec.Raw) -> str | None:
-    return None if (text := str(memoryview(raw), "utf-8")) == "null" else text
+    text = str(memoryview(raw), "utf-8")
+    return None if text == "null" else text

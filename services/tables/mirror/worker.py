@@ -40,6 +40,7 @@ from services.tables.mirror.topics import TopicNotFoundError, TopicReader
 
 POLL_INTERVAL_S = 1.0
 RETRY_PAUSE_S_MAX = 8.0
+RETRY_PAUSE_STEP_S = 0.5
 OVERDUE_MAINTENANCE_DELAY_S = 10.0
 """The time in which a new worker only copies, because maintenance may exceed the memory limit again."""
 ORPHAN_INTERVAL_S = 3600.0
@@ -69,15 +70,23 @@ class MirrorTask:
         self._clock = clock
         self._send = send
         self._session: tuple[CatalogClient, Copier] | None = None
+        """The catalog client and the copier, or None before the first step and after an error."""
         self._status = MirrorStatus()
         self._observed = Observations()
-        self._failures = self._connections = 0
-        self._commit_due_s = self._orphans_due_s = self.due_s = clock.monotonic_s()
-        delay_s = (
-            OVERDUE_MAINTENANCE_DELAY_S if assignment.is_maintenance_overdue else assignment.maintenance_interval_s
-        )
-        self._maintenance_due_s = self.due_s + min(delay_s, assignment.maintenance_interval_s)
-        self._maintenance_error = self._orphans_error = ""
+        self._failures = 0
+        """The number of consecutive steps that have failed."""
+        self._connections = 0
+        """The number of catalog clients created so far. Each uses the next node of the object store."""
+        now_s = clock.monotonic_s()
+        self.due_s = now_s
+        self._commit_due_s = now_s
+        self._orphans_due_s = now_s
+        delay_s = assignment.maintenance_interval_s
+        if assignment.is_maintenance_overdue:
+            delay_s = min(OVERDUE_MAINTENANCE_DELAY_S, delay_s)
+        self._maintenance_due_s = now_s + delay_s
+        self._maintenance_error = ""
+        self._orphans_error = ""
 
     def step(self) -> None:
         """Does the work that is due, and sets `due_s`."""
@@ -90,8 +99,9 @@ class MirrorTask:
         except Exception as error:  # noqa: BLE001 - the libraries share no base class, and other mirrors must continue
             self._report(replace(self._status, state="retrying", error=_describe(error)))
             self._session = None
-            self._failures = self._failures + 1
-            self.due_s = self._clock.monotonic_s() + min(RETRY_PAUSE_S_MAX, 0.5 * self._failures)
+            self._failures += 1
+            pause_s = min(RETRY_PAUSE_S_MAX, RETRY_PAUSE_STEP_S * self._failures)
+            self.due_s = self._clock.monotonic_s() + pause_s
 
     def _run(self) -> None:
         if self._session is None:
@@ -103,9 +113,11 @@ class MirrorTask:
         copier.poll_topic(partial(self._begin, COPYING))
         has_backlog = False
         now_s = self._clock.monotonic_s()
-        if (status := copier.status()).lag and now_s >= self._commit_due_s:
-            # The last error stays visible until a batch has been committed.
-            self._report(replace(status, state="retrying", error=self._status.error) if self._failures else status)
+        status = copier.status()
+        if status.lag and now_s >= self._commit_due_s:
+            if self._failures:  # The last error stays visible until a batch has been committed.
+                status = replace(status, state="retrying", error=self._status.error)
+            self._report(status)
             self._begin(COPYING)
             copier.copy_batch()
             has_backlog = copier.status().lag > 0
@@ -132,11 +144,14 @@ class MirrorTask:
             now_ms = int(self._clock.wall_s() * 1000)
             table = copier.table.refresh()
             result = maintain(table, catalog.io, list_tables if with_orphans else None, now_ms, self._begin)
-            error = result.compaction_skipped and _shorten(COMPACTION_SKIPPED + result.compaction_skipped)
-            reason = result.orphan_removal_skipped
-            orphans_error = reason and _shorten(f"skipped orphan removal: {reason}")
+            error = ""
+            if result.compaction_skipped:
+                error = _shorten(COMPACTION_SKIPPED + result.compaction_skipped)
+            orphans_error = ""
             if directories := ", ".join(result.unsearched_directories):
                 orphans_error = _shorten(f"skipped orphan removal in {directories}: outside the table's directory")
+            elif result.orphan_removal_skipped:
+                orphans_error = _shorten(f"skipped orphan removal: {result.orphan_removal_skipped}")
         except Exception as failure:  # noqa: BLE001 - the mirror continues without maintenance
             error = orphans_error = _describe(failure)
         end_s = self._clock.monotonic_s()
@@ -171,12 +186,10 @@ def _describe(error: Exception) -> str:
         text = f"broker: {error.args[0].str()}"
     elif isinstance(error, RequestException):
         text = f"the catalog is unreachable ({type(error).__name__})"
+    elif type(error) in (LookupError, TopicNotFoundError, TimeoutError, UnsupportedTableError):
+        text = str(error)
     else:
-        text = (
-            str(error)
-            if type(error) in (LookupError, TopicNotFoundError, TimeoutError, UnsupportedTableError)
-            else f"{type(error).__name__}: {error}"
-        )
+        text = f"{type(error).__name__}: {error}"
     return _shorten(text)
 
 

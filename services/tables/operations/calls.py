@@ -97,38 +97,43 @@ def _path(*names: str) -> str:
     return "".join(f"/{quote(name, safe='')}" for name in names)
 
 
-async def _list_entries(context: CallContext, asked: _ListEntries) -> ListPage[_Entry]:
+async def _list_entries(context: CallContext, request: _ListEntries) -> ListPage[_Entry]:
     """Lists the children of a namespace. The catalog has at most 11,000 entries, so each call reads all of them."""
-    parent = SEPARATOR.join(asked.namespace)
-    found = await _get(context, f"?{urlencode({'parent': parent})}")
-    entries = [("namespace", levels[-1]) for levels in found["namespaces"]]
+    parent = SEPARATOR.join(request.namespace)
+    listing = await _get(context, f"?{urlencode({'parent': parent})}")
+    entries = [("namespace", levels[-1]) for levels in listing["namespaces"]]
     note = ""
     try:
         if parent:
             for kind in ("table", "view"):
-                entries += [
-                    (kind, each["name"]) for each in (await _get(context, _path(parent, f"{kind}s")))["identifiers"]
-                ]
+                listing = await _get(context, _path(parent, f"{kind}s"))
+                entries += [(kind, identifier["name"]) for identifier in listing["identifiers"]]
     except HttpError as error:
         if error.status != 403:
             raise
         note = f"{error.message}."  # The user may read only namespaces below this one.
-    start = tuple(asked.cursor.split(":", 1))
-    part = asked.contains.lower()
-    rest = sorted(each for each in entries if each >= start and part in each[1].lower())
-    following = ":".join(rest[asked.limit]) if len(rest) > asked.limit else ""
-    return ListPage([_Entry(*each) for each in rest[: asked.limit]], following, len(entries), note)
+    start = tuple(request.cursor.split(":", 1))  # A cursor has the form KIND:NAME.
+    substring = request.contains.lower()
+    matching = [(kind, name) for kind, name in entries if substring in name.lower()]
+    remaining = sorted(entry for entry in matching if entry >= start)
+    page = [_Entry(kind, name) for kind, name in remaining[: request.limit]]
+    next_cursor = ":".join(remaining[request.limit]) if len(remaining) > request.limit else ""
+    return ListPage(page, next_cursor, len(entries), note)
 
 
 def _select(items: list[Raw], key: str, value: int) -> Any:
-    """Returns the object whose field `key` has a value, or an empty one."""
-    return next((each for each in map(msgspec.json.decode, reversed(items)) if each.get(key, 0) == value), {})
+    """Returns the last object whose field `key` equals `value`, or an empty object. A missing field counts as 0."""
+    for raw in reversed(items):
+        item = msgspec.json.decode(raw)
+        if item.get(key, 0) == value:
+            return item
+    return {}
 
 
 def _format_type(field_type: Any) -> str:
     match field_type:
         case {"type": "struct", "fields": fields}:
-            members = (f"{each['name']}: {_format_type(each['type'])}" for each in fields)
+            members = (f"{field['name']}: {_format_type(field['type'])}" for field in fields)
             return f"struct<{', '.join(members)}>"
         case {"type": "list", "element": element}:
             return f"list<{_format_type(element)}>"
@@ -137,30 +142,42 @@ def _format_type(field_type: Any) -> str:
     return str(field_type)
 
 
-async def _describe_entry(context: CallContext, asked: _DescribeEntry) -> dict[str, object]:
-    path = _path(SEPARATOR.join(asked.namespace), f"{asked.kind}s", asked.name)
+async def _describe_entry(context: CallContext, request: _DescribeEntry) -> dict[str, object]:
+    path = _path(SEPARATOR.join(request.namespace), f"{request.kind}s", request.name)
     metadata: _Metadata = (await _get(context, path, _Loaded)).metadata
     version = _select(metadata.versions, "version-id", metadata.current_version_id)
-    fields = _select(metadata.schemas, "schema-id", version.get("schema-id", metadata.current_schema_id))["fields"]
-    names = {each["id"]: each["name"] for each in fields}
-    partitioning = _select(metadata.partition_specs, "spec-id", metadata.default_spec_id).get("fields", ())
-    summaries = (each.summary for each in metadata.snapshots if each.snapshot_id == metadata.current_snapshot_id)
+    schema_id = version.get("schema-id", metadata.current_schema_id)  # A view's current version names its schema.
+    fields = _select(metadata.schemas, "schema-id", schema_id)["fields"]
+    column_names = {field["id"]: field["name"] for field in fields}
+    spec = _select(metadata.partition_specs, "spec-id", metadata.default_spec_id)
+    partitioning = []
+    for field in spec.get("fields", ()):
+        source = column_names.get(field.get("source-id"), field["name"])
+        partitioning.append(f"{field['transform']}({source})")
+    representations = version.get("representations", ())
     return {
         "location": metadata.location,
         "format_version": metadata.format_version,
-        "columns": [(each["name"], _format_type(each["type"]), each["required"]) for each in fields],
-        "partitioning": [
-            f"{each['transform']}({names.get(each.get('source-id'), each['name'])})" for each in partitioning
-        ],
+        "columns": [(field["name"], _format_type(field["type"]), field["required"]) for field in fields],
+        "partitioning": partitioning,
         "snapshots": len(metadata.snapshots),
-        "records": (msgspec.json.decode(next(summaries, b"{}")) or {}).get("total-records", ""),
-        "definitions": [each["sql"] for each in version.get("representations", ()) if "sql" in each],
+        "records": _current_summary(metadata).get("total-records", ""),
+        "definitions": [representation["sql"] for representation in representations if "sql" in representation],
     }
+
+
+def _current_summary(metadata: _Metadata) -> Any:
+    """Returns the summary of the current snapshot, or an empty object."""
+    for snapshot in metadata.snapshots:
+        if snapshot.snapshot_id == metadata.current_snapshot_id:
+            return msgspec.json.decode(snapshot.summary) or {}
+    return {}
 
 
 def _connection(context: CallContext) -> Connection:
     """Returns the addresses of the catalog and the object store, with the caller's credentials for both."""
-    if (node := min(context.api.live_nodes(), key=lambda each: context.api.rank(each.name), default=None)) is None:
+    node = min(context.api.live_nodes(), key=lambda candidate: context.api.rank(candidate.name), default=None)
+    if node is None:
         raise HttpError(503, "no process of tables is running")
     variables = context.aws_variables()
     files = node.client_certificate
@@ -201,20 +218,20 @@ async def _run_process(request: QueryRequest, canceled: asyncio.Event) -> Raw:
     return Raw(output)
 
 
-async def _query(context: CallContext, asked: _Query) -> Raw:
+async def _query(context: CallContext, request: _Query) -> Raw:
     if problem := missing_extra_message():
         raise HttpError(501, problem)
-    if len(_queries) >= QUERIES_MAX or asked.id in _queries:
+    if len(_queries) >= QUERIES_MAX or request.id in _queries:
         raise HttpError(429, f"the console runs at most {QUERIES_MAX} queries at a time; try again later")
-    _queries[asked.id] = canceled = asyncio.Event()
+    _queries[request.id] = canceled = asyncio.Event()
     try:
-        return await _run_process(QueryRequest(_connection(context), asked.sql, asked.timeout_s), canceled)
+        return await _run_process(QueryRequest(_connection(context), request.sql, request.timeout_s), canceled)
     finally:
-        del _queries[asked.id]
+        del _queries[request.id]
 
 
-async def _cancel(_: CallContext, asked: _Cancel) -> None:
-    if (canceled := _queries.get(asked.id)) is not None:
+async def _cancel(_: CallContext, request: _Cancel) -> None:
+    if (canceled := _queries.get(request.id)) is not None:
         canceled.set()
 
 

@@ -230,7 +230,7 @@ def test_the_fast_path_never_changes_a_result():
     general = ExtendedDecoder(columns)
     generator = random.Random(1)
     accepted = 0
-    general._strict = None
+    general._fast_decoder = None
     for _ in range(2000):
         value = mutate(generator, json.dumps(VALID).encode())
         try:
