@@ -26,7 +26,7 @@ from net.rpc.http2.events import (
     Http2Event,
     StreamEnded,
 )
-from net.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, STREAM_ID_MAX
+from net.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, STREAM_ID_MAX, TRAILERS_FLAGS
 from net.rpc.http2.limits import Http2Limits
 from net.rpc.http2.messages import MessageLayer
 from net.rpc.http2.outbound import DEFAULT_WINDOW_BYTES, SMALL_BLOCK_BYTES
@@ -249,7 +249,7 @@ class Connection(MessageLayer):
             return 0
         high, low, kind, flags, third_id = _unpack_header(buffer, data_end)
         end: int = trailers_at + (high << 8 | low)
-        is_trailers_frame = kind == HEADERS and flags == END_HEADERS | END_STREAM and third_id == stream_id
+        is_trailers_frame = kind == HEADERS and flags == TRAILERS_FLAGS and third_id == stream_id
         if not is_trailers_frame or end > len(buffer) or end - start > self.limits.frame_bytes_max:
             return 0
         stream = self.streams.get(stream_id)

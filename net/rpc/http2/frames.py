@@ -24,6 +24,7 @@ END_STREAM = 0x1
 END_HEADERS = 0x4
 PADDED = 0x8
 PRIORITY_FLAG = 0x20
+TRAILERS_FLAGS = END_HEADERS | END_STREAM
 
 HEADER = struct.Struct(">HBBBI")
 """The nine-byte frame header: length (high 16 bits, low 8 bits), type, flags, stream ID."""

@@ -20,6 +20,7 @@ _uint32 = frames.UINT32.unpack_from
 _PRIORITY_BYTES = 5
 """The size of the stream dependency and weight in a HEADERS frame."""
 _INFORMATIONAL_DIGIT = ord("1")
+_PADDED_OR_PRIORITY = frames.PADDED | frames.PRIORITY_FLAG
 
 
 class MessageLayer(ControlLayer):
@@ -85,7 +86,7 @@ class MessageLayer(ControlLayer):
 
     def _on_headers(self, buffer: bytes, start: int, stop: int, flags: int, stream_id: int) -> None:
         self_dependent = False
-        if flags & (frames.PADDED | frames.PRIORITY_FLAG):
+        if flags & _PADDED_OR_PRIORITY:
             end = stop
             if flags & frames.PADDED:
                 if start == stop or buffer[start] >= stop - start:
@@ -183,11 +184,12 @@ class MessageLayer(ControlLayer):
                 self._events.append(HeadersReceived(stream, block, False, False))
             return
         stream.remote_headers = True
-        has_body = status not in (b"204", b"304") and not stream.answers_head
-        if has_body and block.content_length is not None:
-            stream.expected_bytes = block.content_length
-            if ends:
-                self._check_content_length(stream, 0, ended=True)
+        if block.content_length is not None:
+            has_body = status not in (b"204", b"304") and not stream.answers_head
+            if has_body:
+                stream.expected_bytes = block.content_length
+                if ends:
+                    self._check_content_length(stream, 0, ended=True)
         self._events.append(HeadersReceived(stream, block, ends, False))
         if ends:
             self._on_remote_end_stream(stream)

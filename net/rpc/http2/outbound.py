@@ -15,7 +15,7 @@ from collections import deque
 from net.rpc.http2 import frames
 from net.rpc.http2.errors import Http2ErrorCode, LocalProtocolError
 from net.rpc.http2.events import Http2Event, StreamDrained
-from net.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS
+from net.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, TRAILERS_FLAGS
 from net.rpc.http2.headers import TABLE_SIZE_ZERO
 from net.rpc.http2.limits import Http2Limits
 from net.rpc.http2.settings import PeerSettings
@@ -188,7 +188,7 @@ class SendLayer:
             _pack(size >> 8, size & 0xFF, DATA, 0, stream_id),
             prefix,
             body,
-            _pack(len(tail) >> 8, len(tail) & 0xFF, HEADERS, END_HEADERS | END_STREAM, stream_id),
+            _pack(len(tail) >> 8, len(tail) & 0xFF, HEADERS, TRAILERS_FLAGS, stream_id),
             tail,
         )
         stream.local_ended = True

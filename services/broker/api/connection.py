@@ -243,8 +243,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         queued_requests = len(self._queued_frames)
         complete_bytes = self._held_bytes - self._frames.partial_bytes
         is_connection_full = queued_requests >= QUEUED_REQUESTS_MAX or complete_bytes >= QUEUED_BYTES_MAX
-        is_port_full = self._port.held_bytes > HELD_BYTES_MAX
-        is_full = is_connection_full or (is_port_full and queued_requests > 0)
+        must_wait_for_port = queued_requests > 0 and self._port.held_bytes > HELD_BYTES_MAX
+        is_full = is_connection_full or must_wait_for_port
         if is_full != self._is_paused:
             self._is_paused = is_full
             self._partial_since_s = asyncio.get_running_loop().time()

@@ -166,8 +166,9 @@ class StreamRequestCall(ClientCall):
                 connection.writers.pop(self, None)
 
     def _is_writable(self, connection: GrpcClientConnection, stream: Stream) -> bool:
-        is_congested = connection.http2.blocked or stream.queued_bytes > QUEUE_HIGH_BYTES
-        return self._ended or not is_congested
+        if self._ended:
+            return True
+        return not connection.http2.blocked and stream.queued_bytes <= QUEUE_HIGH_BYTES
 
     async def _wait_for_stream(self) -> tuple[GrpcClientConnection | None, Stream | None]:
         if self._stream is None and not self._ended:
@@ -220,9 +221,9 @@ class UnaryResponseCall(ClientCall):
         """Handles a complete response, with a fast path for one uncompressed message and status OK."""
         is_success = head.code is OK and trailers.code is OK and not self._ended
         body_bytes = len(data) - PREFIX_BYTES
-        is_one_uncompressed_message = data[:1] == b"\0" and int.from_bytes(data[1:PREFIX_BYTES], "big") == body_bytes
-        fits = body_bytes <= self._channel.options.receive_bytes_max
-        if not (is_success and is_one_uncompressed_message and fits):
+        is_uncompressed_success = is_success and data[0] == 0
+        is_one_message = is_uncompressed_success and int.from_bytes(data[1:PREFIX_BYTES], "big") == body_bytes
+        if not is_one_message or body_bytes > self._channel.options.receive_bytes_max:
             super().on_complete_response(head, data, trailers)
             return
         self._head = head

@@ -147,8 +147,7 @@ class ServerCall(NetworkCall):
                 self._messages = deque()
             self._messages.extend(messages)
             self._message_bytes += sum(map(len, messages)) + MESSAGE_OVERHEAD_BYTES * len(messages)
-        has_several_messages = self._messages is not None and len(self._messages) > 1
-        if has_several_messages and not self.method.streams_requests:
+        if not self.method.streams_requests and self._messages is not None and len(self._messages) > 1:
             # Fail now, or a client that never ends its request could send forever.
             self._start_unary_request()
             return
@@ -238,8 +237,8 @@ class ServerCall(NetworkCall):
         if self.head.trace is not None:
             # This changes the task's context, so the worker is not reused. Only traced calls pay that cost.
             trace = self.head.trace
-            tracer = self._connection.serving.tracer
-            if trace.flags & SAMPLED and tracer and tracer.is_enabled:
+            tracer = self._connection.serving.tracer if trace.flags & SAMPLED else None
+            if tracer and tracer.is_enabled:
                 CURRENT_TRACE.set(self._start_span(tracer, trace) or trace)
             else:
                 CURRENT_TRACE.set(trace)
@@ -490,8 +489,9 @@ class ServerCall(NetworkCall):
             self._connection.writers.pop(self, None)
 
     def _is_writable(self) -> bool:
-        is_congested = self._connection.http2.blocked or self._stream.queued_bytes > QUEUE_HIGH_BYTES
-        return self._finished or not is_congested
+        if self._finished:
+            return True
+        return not self._connection.http2.blocked and self._stream.queued_bytes <= QUEUE_HIGH_BYTES
 
     def _send_message(self, body: bytes) -> None:
         if not self._initial_sent:
