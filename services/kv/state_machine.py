@@ -140,8 +140,11 @@ class KvStateMachine:
             if put is not None:
                 # Nearly all commands are plain puts, so they are batched.
                 puts.append(put)
-                revision = self.store.revision + len(puts)
-                results.append(KvResponse(revision, []) if index in asked else None)
+                if index in asked:
+                    revision = self.store.revision + len(puts)
+                    results.append(KvResponse(revision, []))
+                else:
+                    results.append(None)
                 continue
             self._apply_plain_puts(puts)
             result = self._apply_command(data, index in asked)

@@ -92,12 +92,13 @@ class AuthFilter(Filter):
         is_short = len(authorization) <= CACHE_KEY_BYTES_MAX
         digest = _credential_digest(authorization) if is_short else _credential_digest.__wrapped__(authorization)
         verified = self._verified_tokens.get(digest)  # The cache holds only Bearer headers.
-        has_current_keys = verified is not None and verified.keys is verified.issuer.keys.value
-        if verified is not None and has_current_keys and self._clock.wall_s() < verified.until_s:
-            exchange.principal = verified.principal
-            exchange.credential_expiry_s = verified.until_s
-            exchange.lines += verified.lines
-            return None
+        if verified is not None:
+            has_current_keys = verified.keys is verified.issuer.keys.value
+            if has_current_keys and self._clock.wall_s() < verified.until_s:
+                exchange.principal = verified.principal
+                exchange.credential_expiry_s = verified.until_s
+                exchange.lines += verified.lines
+                return None
         return self._authenticate_uncached(exchange, authorization, digest)
 
     def _authenticate_uncached(

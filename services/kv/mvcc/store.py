@@ -407,9 +407,7 @@ class WriteTransaction:
         names = tombstone_keys(self.main, range(first, first + len(keys)))
         records = [encode_field(KEY_VALUE_KEY, key) for key in keys]
         self.store.engine.append(names, records)
-        histories = []
-        for (_, history), name in zip(entries, names, strict=True):
-            histories.append(KeyHistory([*history.records, name]))
+        histories = [KeyHistory([*history.records, name]) for (_, history), name in zip(entries, names, strict=True)]
         self.dead.set_all(keys, histories)
         for key, history in entries:
             if history.lease:

@@ -47,8 +47,9 @@ class SharedUser(User, frozen=True, kw_only=True):
             return PolicyVerdict.ALLOWED
         if self.grants.denies(action, resource):
             return PolicyVerdict.DENIED
-        is_allowed_by_policy = PolicyVerdict.ALLOWED in verdicts and not self.principal.role
-        if self.grants.allows(action, resource) or is_allowed_by_policy:
+        if self.grants.allows(action, resource):
+            return PolicyVerdict.ALLOWED
+        if PolicyVerdict.ALLOWED in verdicts and not self.principal.role:
             return PolicyVerdict.ALLOWED
         return PolicyVerdict.SILENT
 

@@ -214,10 +214,11 @@ class BlobStore:
             redundancy = redundancy_for_size(size, redundancy)
         blob_id = self._random.bytes(16)
         data_shards, drives = self._drives.choose_drives(layout.placement_key(blob_id), redundancy)
-        nodes = {self._drives.get_record(drive).node for drive in drives}
-        if self._catch_up is not None and len(nodes) < 2:  # The drives of other nodes may not be known yet.
-            await self._catch_up()
-            data_shards, drives = self._drives.choose_drives(layout.placement_key(blob_id), redundancy)
+        if self._catch_up is not None:
+            nodes = {self._drives.get_record(drive).node for drive in drives}
+            if len(nodes) < 2:  # The drives of other nodes may not be known yet.
+                await self._catch_up()
+                data_shards, drives = self._drives.choose_drives(layout.placement_key(blob_id), redundancy)
         if not drives:
             raise self._no_usable_drives_error("too few drives are available")
         blob = Blob(blob_id, 0, STRIPE_BYTES, data_shards, tuple(drives))
