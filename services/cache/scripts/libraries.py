@@ -99,6 +99,8 @@ def _parse_library_header(code: bytes) -> tuple[bytes, bytes]:
     if not shebang.startswith(b"#!") or not newline:
         raise CommandError("ERR Missing library metadata")
     metadata = shebang.removeprefix(b"#!")
+    if not metadata.strip():
+        raise CommandError("ERR Library name was not given")
     # A space after `#!` means that the engine's name is empty.
     words = [b""] if metadata.startswith(b" ") else metadata.split()
     engine, *options = words

@@ -58,6 +58,8 @@ def test_libraries_are_dumped_and_restored(client: Client) -> None:
         (["FCALL", "fail", 0], "ERR user_function:7: Script attempted to access nonexistent global variable 'missing'"),
         (["FUNCTION", "LOAD", LIBRARY], "ERR Library 'mine' already exists"),
         (["FUNCTION", "LOAD", "return 1"], "ERR Missing library metadata"),
+        (["FUNCTION", "LOAD", "#!\nx"], "ERR Library name was not given"),
+        (["FUNCTION", "LOAD", "#!\r\nx"], "ERR Library name was not given"),
         (["FUNCTION", "LOAD", "#!lua\nreturn 1"], "ERR Library name was not given"),
         (["FUNCTION", "LOAD", "#!lua name=a\nreturn 1"], "ERR No functions registered"),
         (["FUNCTION", "LOAD", "#!lua name=a\nno no"], "ERR Error compiling function: user_function:2: '='"),
