@@ -108,10 +108,9 @@ class Queue:
         self.live.add(number)
         ttls = [ttl_ms for ttl_ms in (options.ttl_ms, record.settings.ttl_ms) if ttl_ms]
         is_plain = not options.delay_ms and not options.ttl_ms and options.group is None
-        has_own_state = options.priority or options.delay_ms or ttls
         if is_plain:
             self._ready_sets(options.priority).plain.add(number)
-        elif options.group in record.groups and not has_own_state:
+        elif options.group in record.groups and not (options.priority or options.delay_ms or ttls):
             # `_follower_record` creates the message's record when it is needed.
             self._append_to_group(number, options.group)
         else:

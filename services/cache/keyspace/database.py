@@ -61,7 +61,7 @@ class Database:
         value = self.slots[slot_number].get(key)
         keyspace = self.keyspace
         deadlines = self.deadlines.buckets
-        may_be_expired = deadlines and deadlines[slot_number].first_ms <= keyspace.now_ms
+        may_be_expired = value is not None and deadlines and deadlines[slot_number].first_ms <= keyspace.now_ms
         if value is None or (may_be_expired and self._expire_if_due(key)):
             keyspace.misses += 1
             if keyspace.missed_keys is not None:

@@ -132,8 +132,7 @@ class RdbReader:
         end = self.end
         strings = list[bytes]()
         for _ in range(count):
-            if position < end and data[position] < _LENGTH_14_BITS:  # Short strings, inlined for speed.
-                size = data[position]
+            if position < end and (size := data[position]) < _LENGTH_14_BITS:  # Short strings, inlined for speed.
                 position += size + 1
                 strings.append(data[position - size : position])
             else:

@@ -286,12 +286,10 @@ def _select_attributes(record: KafkaRecord, envelope: Envelope, patterns: list[s
     """Returns the attributes whose names match. A pattern is a name, `All`, `*`, or a prefix followed by `.*`."""
     if not patterns:
         return []
-    prefixes: tuple[str, ...] = ()
-    for pattern in patterns:
-        if pattern in ("All", "*"):
-            prefixes += ("",)
-        elif pattern.endswith(".*"):
-            prefixes += (pattern.removesuffix(".*"),)
+    if "All" in patterns or "*" in patterns:
+        prefixes: tuple[str, ...] = ("",)
+    else:
+        prefixes = tuple(pattern.removesuffix(".*") for pattern in patterns if pattern.endswith(".*"))
     attributes = []
     for name, value in dict(record.headers).items():
         is_requested = name in patterns or name.startswith(prefixes)
