@@ -73,9 +73,10 @@ class CatalogState(Struct):
 
     def namespace(self, levels: Levels) -> Namespace:
         """Returns a namespace. Raises CatalogError if it does not exist."""
-        if (found := self.namespaces.get(SEPARATOR.join(levels))) is None:
+        namespace = self.namespaces.get(SEPARATOR.join(levels))
+        if namespace is None:
             raise CatalogError(errors.NO_SUCH_NAMESPACE, f"Namespace does not exist: {'.'.join(levels)}")
-        return found
+        return namespace
 
     def find(self, identifier: Identifier) -> Entry | None:
         namespace = self.namespaces.get(SEPARATOR.join(identifier.namespace))
@@ -83,7 +84,8 @@ class CatalogState(Struct):
 
     def entry(self, kind: Kind, identifier: Identifier) -> Entry:
         """Returns a table or view. Raises CatalogError if it does not exist."""
-        if (entry := self.find(identifier)) is None or entry.kind != kind:
+        entry = self.find(identifier)
+        if entry is None or entry.kind != kind:
             raise CatalogError(errors.NO_SUCH_ENTRY[kind], f"{kind.title()} does not exist: {identifier}")
         return entry
 
@@ -95,8 +97,13 @@ class CatalogState(Struct):
 
     def children(self, parent: Levels) -> list[str]:
         """Returns the last level of each namespace directly below `parent`."""
-        key = SEPARATOR.join(parent)
-        return [name for above, _, name in (each.rpartition(SEPARATOR) for each in self.namespaces) if above == key]
+        parent_key = SEPARATOR.join(parent)
+        names = []
+        for key in self.namespaces:
+            prefix, _, name = key.rpartition(SEPARATOR)
+            if prefix == parent_key:
+                names.append(name)
+        return names
 
     def entry_count(self) -> int:
         return sum(len(namespace.entries) for namespace in self.namespaces.values())
@@ -214,9 +221,10 @@ class SwapPointers(Change[None], tag="SwapPointers"):
             new = swap.entry
             if old is None or old.directories != new.directories:
                 for directory in new.directories:
-                    is_purged = any(each in state.purges for each in enclosing_directories(directory))
+                    is_purged = any(enclosing in state.purges for enclosing in enclosing_directories(directory))
                     require(not is_purged, f"Location {directory} belongs to a purged table")
-        if created := sum(not swap.expected for swap in self.swaps):
+        created = sum(1 for swap in self.swaps if not swap.expected)
+        if created:
             require(state.entry_count() + created <= ENTRIES_MAX, f"The limit is {ENTRIES_MAX} tables and views")
         for swap in self.swaps:
             state.namespace(swap.identifier.namespace).entries[swap.identifier.name] = swap.entry
@@ -232,7 +240,7 @@ class RenameEntry(Change[None], tag="RenameEntry"):
     def change(self, state: CatalogState) -> None:
         source = self.source
         destination = self.destination
-        state.entry(self.kind, source)
+        state.entry(self.kind, source)  # Raises CatalogError if the source does not exist.
         entries = state.namespace(destination.namespace).entries
         if other := entries.get(destination.name):
             message = f"Cannot rename {source} to {destination}. {other.kind.title()} already exists"
@@ -246,23 +254,33 @@ class DropEntry(Change[None], tag="DropEntry"):
     kind: Kind
     identifier: Identifier
     purge_location: str = ""
+    """The directory to delete, which must be the entry's location. If it is empty, the files are kept."""
     purge_ms: int = 0
+    """The time in Unix milliseconds from which the directory may be deleted."""
 
     def change(self, state: CatalogState) -> None:
         entry = state.entry(self.kind, self.identifier)
         if location := self.purge_location:
             require(entry.location == location, f"{self.identifier} was changed concurrently", errors.COMMIT_FAILED)
             require(len(state.purges) < PURGES_MAX, f"{PURGES_MAX} purges are already pending", errors.UNAVAILABLE)
-            # The suffix test is a fast filter: the last segment of the directory is unique.
-            segment = location.rpartition("/")[2]
-            others = (
-                each for space in state.namespaces.values() for each in space.entries.values() if each is not entry
-            )
-            places = (place for each in others for place in each.directories if segment in place)
-            is_shared = any(contains(location, place) for place in places)
+            is_shared = _is_used_by_other_entry(state, entry)
             require(not is_shared, f"Cannot purge {self.identifier}: another table or view has files in {location}")
             state.purges[location] = self.purge_ms
         del state.namespace(self.identifier.namespace).entries[self.identifier.name]
+
+
+def _is_used_by_other_entry(state: CatalogState, entry: Entry) -> bool:
+    """Returns whether another table or view has files in the directory of `entry`."""
+    # The substring test is a fast filter: the last segment of the directory is unique.
+    _, _, segment = entry.location.rpartition("/")
+    for namespace in state.namespaces.values():
+        for other in namespace.entries.values():
+            if other is entry:
+                continue
+            for directory in other.directories:
+                if segment in directory and contains(entry.location, directory):
+                    return True
+    return False
 
 
 class FinishPurge(Command[CatalogState, None], tag="FinishPurge"):

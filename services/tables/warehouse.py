@@ -46,19 +46,24 @@ def is_assigned_directory(location: str, uuid: str) -> bool:
 
 def find_assigned_directory(directory: str) -> str:
     """Returns the innermost directory at or above `directory` that a purge could delete, or an empty string."""
-    return directory[: max((each.end() for each in _UUID_SUFFIX.finditer(f"{directory}/")), default=0)]
+    suffix_ends = [match.end() for match in _UUID_SUFFIX.finditer(f"{directory}/")]
+    return directory[: max(suffix_ends, default=0)]
 
 
 def assigned_table_names(location: str) -> tuple[bytes, bytes] | None:
     """Returns the range of `NAMESPACE.NAME` for which the catalog assigns the directory that holds a location."""
-    namespace, _, segment = split_location(find_assigned_directory(location))[1].partition(".db/")
+    _, key = split_location(find_assigned_directory(location))
+    namespace, _, segment = key.partition(".db/")
     if not segment or "/" in namespace + segment:
         return None
-    name = _UUID_SUFFIX.sub("", f"{segment}/")[:-1]
-    if is_truncated := len(name) == NAME_CHARACTERS_IN_PATH:
-        name = re.sub(r"=.?$", "", name)
+    name = _UUID_SUFFIX.sub("", f"{segment}/").removesuffix("/")
+    is_truncated = len(name) == NAME_CHARACTERS_IN_PATH
+    if is_truncated:
+        name = re.sub(r"=.?$", "", name)  # Removes an escape sequence that was cut off.
     start = unquote_to_bytes(f"{namespace}.{name}".replace("=", "%"))
-    return start, start + (b"\xff" if is_truncated else b"\0")
+    # A truncated name stands for all names with that prefix.
+    end = start + (b"\xff" if is_truncated else b"\0")
+    return start, end
 
 
 def _path_segment(name: str) -> str:
@@ -91,7 +96,8 @@ class Warehouse:
         if not (self.holds(location) or location.startswith(self._external)):
             buckets = ", ".join(f"s3://{bucket}/" for bucket in self.buckets)
             raise CatalogError(BAD_REQUEST, f"Location {location!r} is outside the warehouse; use a path in {buckets}")
-        is_normal = min(location) >= " " and {".", ".."}.isdisjoint(location.split("/"))
+        has_control_character = min(location) < " "
+        is_normal = not has_control_character and {".", ".."}.isdisjoint(location.split("/"))
         require(is_normal, f"Location {location!r} has a control character, or a segment . or ..")
 
     def validate_directory(self, location: str) -> None:

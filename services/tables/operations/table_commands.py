@@ -42,7 +42,9 @@ def local_connection(data_dir: str) -> Connection:
     """Returns the operator's connection to a local cluster. Raises OperatorError if it runs no catalog."""
     directory = ClusterDirectory(data_dir)
     state = directory.require_state()
-    if (node := next(ServiceApiClient("tables", directory, HttpClient(EventLoopNet())).live_nodes(), None)) is None:
+    api = ServiceApiClient("tables", directory, HttpClient(EventLoopNet()))
+    node = next(api.live_nodes(), None)
+    if node is None:
         raise OperatorError("no process of tables is running; run `orrery up --services tables`")
     require_running_service(directory, state, "objects")
     warn_if_user_token_is_ignored()
@@ -68,13 +70,16 @@ def run_table_command(action: str, data_dir: str, *, as_json: bool, memory_limit
         catalog = CatalogClient(local_connection(data_dir))
         if action == "query":
             return _query(catalog, memory_limit, as_json=as_json, **options)
-        if not (names := split_full_name(options["table"])):
+        names = split_full_name(options["table"])
+        if not names:
             raise OperatorError("name the table as NAMESPACE.NAME; `orrery tables list` shows all")
         table = find_table(catalog, names)
         if action == "describe":
             description = describe_table(table, select_version(table, options["as_of"]))
-            return print(_encoder.encode(description).decode()) if as_json else _print_description(description)
-        with _limited(memory_limit):
+            if as_json:
+                return print(_encoder.encode(description).decode())
+            return _print_description(description)
+        with _limit_memory(memory_limit):
             result = maintain(table, catalog.io, catalog.metadata_locations, int(time.time() * 1000))
     except NoSuchTableError:
         raise OperatorError(f"there is no table {options['table']}; `orrery tables list` shows all") from None
@@ -93,9 +98,11 @@ def run_table_command(action: str, data_dir: str, *, as_json: bool, memory_limit
     return _print_maintenance(result)
 
 
-def _limited(limit_mib: int, temporary_dir: str = "") -> AbstractContextManager[object]:
+def _limit_memory(limit_mib: int, temporary_dir: str = "") -> AbstractContextManager[object]:
+    if not limit_mib:
+        return nullcontext()
     message = f"orrery: the command needs more than {limit_mib} MiB of memory; raise --memory-limit"
-    return closing(MemoryLimit(limit_mib << 20, sys.stderr, message, temporary_dir)) if limit_mib else nullcontext()
+    return closing(MemoryLimit(limit_mib << 20, sys.stderr, message, temporary_dir))
 
 
 def _print_maintenance(result: MaintenanceResult) -> None:
@@ -114,34 +121,36 @@ def _print_maintenance(result: MaintenanceResult) -> None:
 
 def _query(catalog: CatalogClient, limit_mib: int, sql: str, as_of: str, *, explain: bool, as_json: bool) -> None:
     reports: list[ScanReport] = []
-    with TemporaryDirectory(prefix="orrery-query-") as spill_dir, _limited(limit_mib, spill_dir):
+    with TemporaryDirectory(prefix="orrery-query-") as spill_dir, _limit_memory(limit_mib, spill_dir):
         # DuckDB gets half of the memory. The rest is for the scans and the result.
-        result = run_query(catalog, sql, spill_dir, as_of, reports if explain else None, limit_mib << 19)
+        spill_bytes = (limit_mib << 20) // 2
+        result = run_query(catalog, sql, spill_dir, as_of, reports if explain else None, spill_bytes)
         _print_result(result, reports, explain=explain, as_json=as_json)
 
 
 def _print_result(result: pa.Table, reports: list[ScanReport], *, explain: bool, as_json: bool) -> None:
-    rows = list(zip(*map(python_values, result.columns), strict=True))
+    columns = [python_values(column) for column in result.columns]
+    rows = list(zip(*columns, strict=True))
     if as_json:
-        names = [
-            f"{name}_{at}" if name in result.column_names[:at] else name for at, name in enumerate(result.column_names)
-        ]
+        names = []
+        for index, name in enumerate(result.column_names):
+            is_duplicate = name in result.column_names[:index]
+            names.append(f"{name}_{index}" if is_duplicate else name)
         objects = [dict(zip(names, map(replace_non_finite, row), strict=True)) for row in rows]
         print(_encoder.encode({"rows": objects, "scans": reports} if explain else objects).decode())
         return
-    print_rows(
-        [dict(zip(map(str, range(len(row))), map(format_value, row), strict=True)) for row in rows],
-        as_json=False,
-        heads=result.column_names,
-    )
-    for each in reports:
+    # Column names can repeat, so the cells are keyed by their index.
+    keys = [str(index) for index in range(len(columns))]
+    cells = [dict(zip(keys, map(format_value, row), strict=True)) for row in rows]
+    print_rows(cells, as_json=False, heads=result.column_names)
+    for report in reports:
         lines = [
-            f"scan of {each.table}, snapshot {each.snapshot_id or '-'}",
-            f"  filter      {each.filter or '-'}",
-            f"  columns     {len(each.columns)} of {each.columns_total}: {', '.join(each.columns)}",
-            f"  files       {each.files} of {each.files_total}, with {each.delete_files} delete files",
-            f"  row groups  {each.row_groups} of {each.row_groups_total} in these files",
-            f"  bytes       {format_size(each.bytes)} of {format_size(each.bytes_total)}",
+            f"scan of {report.table}, snapshot {report.snapshot_id or '-'}",
+            f"  filter      {report.filter or '-'}",
+            f"  columns     {len(report.columns)} of {report.columns_total}: {', '.join(report.columns)}",
+            f"  files       {report.files} of {report.files_total}, with {report.delete_files} delete files",
+            f"  row groups  {report.row_groups} of {report.row_groups_total} in these files",
+            f"  bytes       {format_size(report.bytes)} of {format_size(report.bytes_total)}",
         ]
         print("", *map(escape_unprintable, lines), sep="\n")
 
@@ -153,5 +162,6 @@ def _print_description(description: dict[str, Any]) -> None:
     for section in ("columns", "snapshots", "files"):
         rows: Sequence[dict[str, object]] = description[section]
         shown = rows if section == "columns" else rows[:LISTED_ROWS_MAX]
-        print(f"\n{len(rows)} {section}" + (" (--json shows all)" if len(shown) < len(rows) else ""))
+        hint = " (--json shows all)" if len(shown) < len(rows) else ""
+        print(f"\n{len(rows)} {section}{hint}")
         print_rows(shown, as_json=False)

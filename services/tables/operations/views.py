@@ -22,7 +22,7 @@ _SECTIONS = {
     "Snapshots": ("snapshots", ("id", "time", "operation", "rows", "references")),
     "Files": ("files", ("path", "content", "partition", "rows", "bytes")),
 }
-"""The list in the output of `orrery tables describe --json`, and its fields, for each part of a table."""
+"""For each section title, the key of a list in the output of `orrery tables describe --json`, and its fields."""
 
 
 class TableContentsView(View):
@@ -34,23 +34,24 @@ class TableContentsView(View):
     has_details = needs_key = True
 
     def __init__(self) -> None:
-        self._cached: tuple[str, Any] = ("", None)
-        """The metadata location and the description of the last table that was opened."""
+        self._cached_location = ""
+        """The metadata location of the last table that was opened, or empty if there is none."""
+        self._cached_description: Any = None
+        """The description of the table at `_cached_location`."""
         self._describing = asyncio.Lock()
 
     async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
         if not asked.folder:
             page = await api.request(f"/v1/tables/tables?{urlencode({'page_token': asked.start})}")
-            names = [_full_name(each) for each in page["tables"] if each["kind"] == "table"]
-            return RowPage(
-                [Row(name, ("",), name) for name in names if name.startswith(asked.prefix)], page["next_page_token"]
-            )
+            names = [_full_name(table) for table in page["tables"] if table["kind"] == "table"]
+            folders = [Row(name, ("",), name) for name in names if name.startswith(asked.prefix)]
+            return RowPage(folders, page["next_page_token"])
         description = await self._describe(api, asked.folder)
-        rows = (
-            [Row(title, (f"{len(description[field]):,}",)) for title, (field, _) in _SECTIONS.items()]
-            if description
-            else []
-        )
+        rows = []
+        if description:
+            for title, (field, _) in _SECTIONS.items():
+                entry_count = len(description[field])
+                rows.append(Row(title, (f"{entry_count:,}",)))
         details = None
         if description and asked.opened in _SECTIONS:
             field, columns = _SECTIONS[asked.opened]
@@ -64,16 +65,21 @@ class TableContentsView(View):
         """Returns the description of a table, or None if it does not exist."""
         location = await _find_metadata_location(api, name)
         async with self._describing:
-            if location is not None and self._cached[0] != location:
-                self._cached = location, await _run_describe(str(api.directory.root), name)
-            return location and self._cached[1]
+            if location is None:
+                return None
+            if self._cached_location != location:
+                self._cached_description = await _run_describe(str(api.directory.root), name)
+                self._cached_location = location
+            return self._cached_description
 
 
 async def _find_metadata_location(api: ServiceApiClient, name: str) -> str | None:
     for namespace, short_name in split_full_name(name):
+        # A dot either separates the levels of the namespace or is part of its name.
         for key in dict.fromkeys([namespace.replace(".", SEPARATOR), namespace]):
             query = urlencode({"page_token": f"{key}\x01{short_name}", "limit": 1})
-            for table in (await api.request(f"/v1/tables/tables?{query}"))["tables"]:
+            page = await api.request(f"/v1/tables/tables?{query}")
+            for table in page["tables"]:
                 if _full_name(table) == name:
                     return str(table["metadata_location"])
     return None

@@ -51,17 +51,21 @@ class TableDataset(ds.Dataset):
         """Plans a scan. The result is not an Arrow scanner, whose threads would read ahead without a limit."""
         output = pa.schema(map(self.schema.field, columns or self.schema.names))
         row_filter = convert_filter(filter, self._metadata)
-        needed = [name for name in self.schema.names if name in output.names or self._is_needed(filter, name)]
+        needed = [name for name in self.schema.names if name in output.names or self._is_used_by_filter(filter, name)]
         with self._recording_failure():
             scan = Scan(self._metadata, self._io, row_filter)
-            report = None if self._reports is None else self._start_report(self._reports, scan, needed, filter)
+            report = None
+            if self._reports is not None:
+                report = self._start_report(self._reports, scan, needed, filter)
 
         def read() -> Iterator[pa.RecordBatch]:
             with self._recording_failure():
                 for task in scan.tasks:
                     for batch in scan.read(task, needed, report):
                         rows = pa.Table.from_batches([batch])
-                        yield from (rows if filter is None else rows.filter(filter)).select(output.names).to_batches()
+                        if filter is not None:
+                            rows = rows.filter(filter)
+                        yield from rows.select(output.names).to_batches()
 
         return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(output, read()))
 
@@ -73,7 +77,7 @@ class TableDataset(ds.Dataset):
             self.failure = f"cannot scan {self._name}: {describe_error(error)}"
             raise
 
-    def _is_needed(self, expression: pc.Expression | None, column: str) -> bool:
+    def _is_used_by_filter(self, expression: pc.Expression | None, column: str) -> bool:
         """Returns whether the filter uses a column, in which case it cannot be bound without that column."""
         if expression is None or column not in str(expression):
             return False
@@ -87,17 +91,17 @@ class TableDataset(ds.Dataset):
         self, reports: list[ScanReport], scan: Scan, columns: list[str], expression: pc.Expression | None
     ) -> ScanReport:
         files = [task.file for task in Scan(self._metadata, self._io).tasks]
-        reports.append(
-            ScanReport(
-                self._name,
-                str(self._metadata.current_snapshot_id or ""),
-                "" if expression is None else " ".join(str(expression).split()),
-                columns,
-                len(self.schema),
-                len(scan.tasks),
-                len(files),
-                sum(file.file_size_in_bytes for file in files),
-                len(scan.delete_files(scan.tasks)),
-            )
+        filter_text = "" if expression is None else " ".join(str(expression).split())
+        report = ScanReport(
+            table=self._name,
+            snapshot_id=str(self._metadata.current_snapshot_id or ""),
+            filter=filter_text,
+            columns=columns,
+            columns_total=len(self.schema),
+            files=len(scan.tasks),
+            files_total=len(files),
+            bytes_total=sum(file.file_size_in_bytes for file in files),
+            delete_files=len(scan.delete_files(scan.tasks)),
         )
-        return reports[-1]
+        reports.append(report)
+        return report

@@ -52,22 +52,21 @@ def run_query(
     If that is empty, the query fails instead. An untrusted query can call only table functions without side effects.
     `to_arrow` describes `is_for_display`.
     """
-    settings = {"temp_directory": spill_dir} | ({"memory_limit": f"{spill_bytes}B"} if spill_bytes else {})
+    settings = {"temp_directory": spill_dir}
+    if spill_bytes:
+        settings["memory_limit"] = f"{spill_bytes}B"
     datasets: list[TableDataset] = []
     try:
         with duckdb.connect(config=_SETTINGS | settings) as database:
             database.execute("SET enable_external_access = false; SET TimeZone = 'UTC'; SET lock_configuration = true")
-            ((text,),) = database.execute("SELECT json_serialize_sql(?)", [sql]).fetchall()
-            if (tree := json.loads(text))["error"] and tree["error_type"] == "parser":
-                raise QueryError(tree["error_message"])
-            if tree["error"] or len(tree["statements"]) != 1:
-                raise QueryError("the query must be one SELECT statement")
+            tree = _parse_select(database, sql)
             if not is_trusted:
                 _reject_table_functions(tree)
             references = list(_table_references(tree))
             is_rewritten = False
-            names = [(each["schema_name"], each["table_name"]) for each in references]
-            folded = Counter((namespace.lower(), name.lower()) for namespace, name in set(names))
+            names = [(reference["schema_name"], reference["table_name"]) for reference in references]
+            # DuckDB's names are case-insensitive, so tables whose names differ only in case cannot both be views.
+            spelling_counts = Counter((namespace.lower(), name.lower()) for namespace, name in set(names))
             for number, (namespace, name) in enumerate(sorted(set(names))):
                 table = find_table(catalog, [(namespace, name)])
                 scan = f"iceberg_scan_{number}"
@@ -76,38 +75,59 @@ def run_query(
                     raise QueryError(f"{namespace}.{name} has no columns")
                 datasets.append(dataset)
                 database.register(scan, dataset)
-                if namespace.lower() not in _RESERVED_SCHEMAS and folded[namespace.lower(), name.lower()] == 1:
+                is_unambiguous = spelling_counts[namespace.lower(), name.lower()] == 1
+                if is_unambiguous and namespace.lower() not in _RESERVED_SCHEMAS:
                     database.execute(f"CREATE SCHEMA IF NOT EXISTS {_quote(namespace)}")
                     database.execute(f"CREATE VIEW {_quote(namespace)}.{_quote(name)} AS FROM {scan}")
                     continue
                 # DuckDB cannot have a view of this name, so the statement is changed to name the scan itself.
                 for reference, full_name in zip(references, names, strict=True):
                     if full_name == (namespace, name):
-                        reference.update(schema_name="", table_name=scan, alias=reference["alias"] or name)
-                        if "qualified_name" in reference:  # Only newer versions of DuckDB have this field.
-                            reference["qualified_name"] = {"path": [scan]}
+                        _redirect_reference(reference, scan, name)
                 is_rewritten = True
             if is_rewritten:
                 ((sql,),) = database.execute("SELECT json_deserialize_sql(?)", [json.dumps(tree)]).fetchall()
             relation = database.sql(_without_terminator(sql))
-            return to_arrow(relation if rows_max is None else relation.limit(rows_max), is_for_display=is_for_display)
+            if rows_max is not None:
+                relation = relation.limit(rows_max)
+            return to_arrow(relation, is_for_display=is_for_display)
     except duckdb.Error as error:
-        failure = next((dataset.failure for dataset in datasets if dataset.failure), "")
-        raise QueryError(failure or str(error).partition("\n\nAt:")[0]) from error
+        scan_failure = next((dataset.failure for dataset in datasets if dataset.failure), "")
+        message, _, _ = str(error).partition("\n\nAt:")
+        raise QueryError(scan_failure or message) from error
+
+
+def _parse_select(database: duckdb.DuckDBPyConnection, sql: str) -> Any:
+    """Returns DuckDB's syntax tree of `sql`. Raises QueryError unless it is one SELECT statement."""
+    ((text,),) = database.execute("SELECT json_serialize_sql(?)", [sql]).fetchall()
+    tree = json.loads(text)
+    if tree["error"] and tree["error_type"] == "parser":
+        raise QueryError(tree["error_message"])
+    if tree["error"] or len(tree["statements"]) != 1:
+        raise QueryError("the query must be one SELECT statement")
+    return tree
+
+
+def _redirect_reference(reference: dict[str, Any], scan: str, table_name: str) -> None:
+    """Changes a table's node in the syntax tree to read from `scan`. The table's name becomes the default alias."""
+    reference.update(schema_name="", table_name=scan, alias=reference["alias"] or table_name)
+    if "qualified_name" in reference:  # Only newer versions of DuckDB have this field.
+        reference["qualified_name"] = {"path": [scan]}
 
 
 def _without_terminator(sql: str) -> str:
     """Removes the semicolon and the comments after a statement, because `limit` makes the text a subquery."""
     text = sql.encode()
-    tokens = [start for start, kind in duckdb.tokenize(sql) if kind.name != "comment"]
-    while tokens and text.startswith(b";", tokens[-1]):
-        text = text[: tokens.pop()]
+    token_starts = [start for start, kind in duckdb.tokenize(sql) if kind.name != "comment"]
+    while token_starts and text.startswith(b";", token_starts[-1]):
+        text = text[: token_starts.pop()]
     return text.decode()
 
 
 def find_table(catalog: Catalog, names: Sequence[tuple[str, str]]) -> Table:
     """Loads the first table that exists of `names`, whose namespaces have dots between levels. Raises QueryError."""
     for namespace, name in names:
+        # A dot either separates the levels of the namespace or is part of its name.
         for levels in dict.fromkeys([tuple(namespace.split(".")), (namespace,)]):
             try:
                 return catalog.load_table((*levels, name))
@@ -134,7 +154,8 @@ def select_version(table: Table, as_of: str) -> TableMetadata:
         except ValueError:
             pass
         else:
-            snapshot = table.snapshot_as_of_timestamp(round(time.replace(tzinfo=time.tzinfo or UTC).timestamp() * 1000))
+            time = time.replace(tzinfo=time.tzinfo or UTC)
+            snapshot = table.snapshot_as_of_timestamp(round(time.timestamp() * 1000))
     if snapshot is None:
         name = ".".join(table.name())
         raise QueryError(f"{name} has no snapshot for {as_of!r}; `orrery tables describe {name}` lists its snapshots")

@@ -40,10 +40,13 @@ def convert_filter(expression: pc.Expression | None, metadata: TableMetadata) ->
     # pyarrow has no API for the nodes of an expression. Its serialized form is a record batch of the constants, whose
     # metadata lists the nodes in prefix order. The keys repeat, so only the printed schema shows all of them.
     try:
-        reader = pa.ipc.open_file(expression.__reduce__()[1][0])
-        text = reader.schema.to_string(truncate_metadata=False).partition("-- schema metadata --")[2]
-        nodes = iter(_NODE.findall(text))
-        return _convert(_parse(next(nodes), nodes, reader.get_batch(0)), _filterable_columns(metadata))
+        _, reduce_arguments = expression.__reduce__()
+        reader = pa.ipc.open_file(reduce_arguments[0])
+        printed_schema = reader.schema.to_string(truncate_metadata=False)
+        _, _, printed_metadata = printed_schema.partition("-- schema metadata --")
+        nodes = iter(_NODE.findall(printed_metadata))
+        tree = _parse(next(nodes), nodes, reader.get_batch(0))
+        return _convert(tree, _filterable_columns(metadata))
     except (pa.ArrowException, StopIteration):
         return ALL_ROWS
 
@@ -55,14 +58,12 @@ def _filterable_columns(metadata: TableMetadata) -> Schema:
     """
     types = {(field.field_id, str(field.field_type)) for schema in metadata.schemas for field in schema.fields}
     type_counts = Counter(field_id for field_id, _ in types)
-    return Schema(
-        *(
-            field
-            for field in metadata.schema().fields
-            if "." not in field.name
-            and not (isinstance(field.field_type, DecimalType) and type_counts[field.field_id] > 1)
-        )
-    )
+    fields = []
+    for field in metadata.schema().fields:
+        is_widened_decimal = isinstance(field.field_type, DecimalType) and type_counts[field.field_id] > 1
+        if "." not in field.name and not is_widened_decimal:
+            fields.append(field)
+    return Schema(*fields)
 
 
 def _parse(node: tuple[str, str], rest: Iterator[tuple[str, str]], constants: pa.RecordBatch) -> Any:
@@ -75,9 +76,12 @@ def _parse(node: tuple[str, str], rest: Iterator[tuple[str, str]], constants: pa
     if kind != "call":
         return constants.column(int(value))[0]
     call = [value]
-    while (node := next(rest))[0] != "end":
-        call.append(_parse(node, rest, constants))
-    return call
+    while True:
+        argument = next(rest)
+        argument_kind, _ = argument
+        if argument_kind == "end":
+            return call
+        call.append(_parse(argument, rest, constants))
 
 
 def _convert(node: Any, schema: Schema) -> iceberg.BooleanExpression:
@@ -99,11 +103,14 @@ def _convert(node: Any, schema: Schema) -> iceberg.BooleanExpression:
 
 
 def _predicate(function: str, column: str, constants: list[pa.Scalar], schema: Schema) -> Any:
-    # Engines disagree about NaN, and Python values cannot represent nanoseconds.
     column_type = schema.find_type(column)
-    if not column_type.is_primitive or str(column_type) in ("float", "double", "uuid") or "_ns" in str(column_type):
+    type_name = str(column_type)
+    # Engines disagree about NaN, and Python values cannot represent nanoseconds.
+    is_excluded_type = type_name in ("float", "double", "uuid") or "_ns" in type_name
+    if is_excluded_type or not column_type.is_primitive:
         return ALL_ROWS
     if function in ("is_null", "is_valid"):
         return _COMPARISONS[function](column)
     (constant,) = constants
-    return _COMPARISONS[function](column, constant["value_set"].as_py() if function == "is_in" else constant.as_py())
+    operand = constant["value_set"] if function == "is_in" else constant
+    return _COMPARISONS[function](column, operand.as_py())

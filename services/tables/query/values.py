@@ -16,25 +16,28 @@ def python_values(column: pa.ChunkedArray) -> list[Any]:
     if pa.types.is_decimal(column.type) and column.type.scale == 0:  # DuckDB's sums of integers have this type.
         return [None if value is None else int(value) for value in column.to_pylist()]
     if pa.types.is_interval(column.type):
-        return [
-            value
-            and (f"{value.months} months " if value.months else "")
-            + str(timedelta(value.days, 0, value.nanoseconds // 1000))
-            for value in column.to_pylist()
-        ]
+        return [None if value is None else _format_interval(value) for value in column.to_pylist()]
     try:
         return list(column.to_pylist())
     except (OverflowError, ValueError):  # Python cannot represent nanoseconds, or years after 9999.
         return list(column.cast(pa.string()).to_pylist())
 
 
+def _format_interval(interval: pa.MonthDayNano) -> str:
+    months = f"{interval.months} months " if interval.months else ""
+    rest = timedelta(days=interval.days, microseconds=interval.nanoseconds // 1000)
+    return f"{months}{rest}"
+
+
 def replace_non_finite(value: object) -> object:
     """Converts NaN and infinities to strings, as PostgreSQL does. JSON has no such numbers, and null would be wrong."""
     if isinstance(value, dict):
-        return {name: replace_non_finite(each) for name, each in value.items()}
+        return {name: replace_non_finite(item) for name, item in value.items()}
     if isinstance(value, list | tuple):
-        return [replace_non_finite(each) for each in value]
-    return json.dumps(value) if isinstance(value, float) and not math.isfinite(value) else value
+        return [replace_non_finite(item) for item in value]
+    if isinstance(value, float) and not math.isfinite(value):
+        return json.dumps(value)
+    return value
 
 
 def format_value(value: object) -> str:

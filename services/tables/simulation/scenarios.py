@@ -30,9 +30,9 @@ STEADY_S = 1.0
 FAULTS_S = 10.0
 RECOVERY_S_MAX = 120.0
 PROPOSE_TIMEOUT_S = 2.0
-"""It is shorter than in production, so that short faults cause unknown outcomes."""
+"""The timeout of a proposal. It is shorter than in production, so that short faults cause unknown outcomes."""
 REQUEST_TIMEOUT_S = PROPOSE_TIMEOUT_S + 1
-"""It exceeds the timeout of a proposal, so that clients see the catalog's response to an unknown outcome."""
+"""The clients' timeout. It exceeds that of a proposal, so that they see the response to an unknown outcome."""
 POLL_S = 0.0001
 KEY = Credentials(AWS_ROOT_ACCESS_KEY, "simulated secret")
 
@@ -55,7 +55,10 @@ class TablesCluster(SimCluster):
         return {host: self.services[host.name] for host in hosts if host.process and host.name in self.services}
 
     async def leader(self) -> SimHost | None:
-        return next((host for host, each in self.catalogs().items() if each.replica.leadership.is_self), None)
+        for host, service in self.catalogs().items():
+            if service.replica.leadership.is_self:
+                return host
+        return None
 
 
 async def _inject_all_faults(cluster: TablesCluster) -> None:
@@ -67,9 +70,11 @@ async def _isolate_proposer(cluster: TablesCluster, table: str) -> None:
     proposed: asyncio.Future[SimHost] = asyncio.get_running_loop().create_future()
 
     async def propose(host: SimHost, service: TablesService, command: Any) -> object:
-        is_wanted = isinstance(command, SwapPointers) and command.swaps[0].identifier.name.startswith(table)
-        if is_wanted and command.swaps[0].expected and not (service.replica.leadership.is_self or proposed.done()):
-            proposed.set_result(host)
+        if isinstance(command, SwapPointers):
+            swap = command.swaps[0]
+            is_commit_to_table = swap.identifier.name.startswith(table) and swap.expected
+            if is_commit_to_table and not service.replica.leadership.is_self and not proposed.done():
+                proposed.set_result(host)
         return await Catalog.propose(service.catalog, command)
 
     catalogs = cluster.catalogs()
@@ -121,8 +126,9 @@ async def run_scenario(
     await asyncio.sleep(STEADY_S)
     faults = asyncio.ensure_future(plan(cluster))
     # A client ends early only if it has found a violation.
-    for ended in (await asyncio.wait([faults, *clients], return_when=asyncio.FIRST_COMPLETED))[0]:
-        ended.result()
+    ended, _ = await asyncio.wait([faults, *clients], return_when=asyncio.FIRST_COMPLETED)
+    for task in ended:
+        task.result()
     workload.stopping = True
     cluster.heal()
     async with liveness_deadline(world, RECOVERY_S_MAX, "the catalog does not accept requests"):

@@ -50,9 +50,13 @@ class TablesWorkload:
         self._tables_path = f"namespaces/{namespace}/tables"
         self._last_snapshot_id = 0
         self._created: dict[tuple[str, ...], None] = {}
+        """The groups of tables that have been created, as an ordered set."""
         self._acknowledged: dict[str, set[int]] = {}
+        """The snapshot IDs of the successful commits, by table."""
         self._refused: set[int] = set()
+        """The snapshot IDs of the commits that definitely failed."""
         self._files: dict[str, None] = {}
+        """The metadata locations that the catalog has returned, as an ordered set."""
 
     async def prepare(self, runtime: Runtime) -> None:
         await self._retry(runtime, "POST", "namespaces", {"namespace": [self._namespace]})
@@ -60,7 +64,8 @@ class TablesWorkload:
             await self._current_tables(runtime, kind)
 
     async def _current_tables(self, runtime: Runtime, kind: str) -> tuple[str, ...]:
-        tables = tuple(f"{name}-{self._last_snapshot_id // COMMITS_PER_GENERATION}" for name in GROUPS[kind])
+        generation = self._last_snapshot_id // COMMITS_PER_GENERATION
+        tables = tuple(f"{name}-{generation}" for name in GROUPS[kind])
         if tables not in self._created:
             for table in tables:
                 await self._retry(runtime, "POST", self._tables_path, {"name": table, "schema": SCHEMA})
@@ -73,11 +78,20 @@ class TablesWorkload:
         while not self.stopping:
             kind = [*GROUPS][runtime.random.integer(0, len(GROUPS))]
             tables = await self._current_tables(runtime, kind)
-            bases = {table: base for table in tables if (base := await self._load(client, runtime, table))}
+            bases = await self._load_available(client, runtime, tables)
             if len(bases) == len(tables):
                 await self._commit(client, runtime, bases, is_keyed=kind == "keyed")
                 await self._load(client, runtime, tables[0])
             await asyncio.sleep(runtime.random.random() * self._pause_s_max)
+
+    async def _load_available(self, client: str, runtime: Runtime, tables: tuple[str, ...]) -> dict[str, Any]:
+        """Returns the metadata of each table that could be loaded, by table name."""
+        loaded = {}
+        for table in tables:
+            metadata = await self._load(client, runtime, table)
+            if metadata:
+                loaded[table] = metadata
+        return loaded
 
     async def _load(self, client: str, runtime: Runtime, table: str, address: str = "") -> Any:
         """Returns a table's metadata, or None if the node is unavailable."""
@@ -93,39 +107,42 @@ class TablesWorkload:
         return body["metadata"]
 
     async def _commit(self, client: str, runtime: Runtime, bases: dict[str, Any], *, is_keyed: bool) -> None:
-        self._last_snapshot_id = number = self._last_snapshot_id + 1
-        changes = [self._append(table, base, number) for table, base in bases.items()]
+        self._last_snapshot_id += 1
+        snapshot_id = self._last_snapshot_id
+        changes = [self._append(table, base, snapshot_id) for table, base in bases.items()]
         invocations = [
-            self._history.invoke(f"{client}-{at}", "cas", table, [_current_snapshot(base), number])
-            for at, (table, base) in enumerate(bases.items())
+            self._history.invoke(f"{client}-{index}", "cas", table, [_current_snapshot(base), snapshot_id])
+            for index, (table, base) in enumerate(bases.items())
         ]
         path = f"{self._tables_path}/{next(iter(bases))}"
         if len(changes) > 1:
             status, body = await self._send(runtime, "POST", "transactions/commit", {"table-changes": changes})
         elif is_keyed:
             digits = runtime.random.bytes(6).hex()
-            status, body = await self._retry(runtime, "POST", path, changes[0], f"{number:08x}-0000-7000-8000-{digits}")
+            uuid_v7 = f"{snapshot_id:08x}-0000-7000-8000-{digits}"
+            status, body = await self._retry(runtime, "POST", path, changes[0], key=uuid_v7)
         else:
             status, body = await self._send(runtime, "POST", path, changes[0])
         if status not in (200, 204, 409, 503, 500, NO_RESPONSE):
             raise GuaranteeViolation(f"a valid commit was rejected: {body}")
         for table, invocation in zip(bases, invocations, strict=True):
             if status in (200, 204):
-                self._acknowledged[table].add(number)
+                self._acknowledged[table].add(snapshot_id)
                 self._history.ok(invocation)
             elif status in (409, 503):
-                self._refused.add(number)
+                self._refused.add(snapshot_id)
                 self._history.fail(invocation, error=status)
             else:
                 self._history.info(invocation, error=status)
 
-    def _append(self, table: str, base: Any, number: int) -> dict[str, object]:
+    def _append(self, table: str, base: Any, snapshot_id: int) -> dict[str, object]:
+        parent = _current_snapshot(base)
         snapshot = {
-            "snapshot-id": number,
-            "parent-snapshot-id": (parent := _current_snapshot(base)),
+            "snapshot-id": snapshot_id,
+            "parent-snapshot-id": parent,
             "sequence-number": base["last-sequence-number"] + 1,
             "timestamp-ms": base["last-updated-ms"],
-            "manifest-list": f"{base['location']}/metadata/snap-{number}.avro",
+            "manifest-list": f"{base['location']}/metadata/snap-{snapshot_id}.avro",
             "summary": {"operation": "append"},
         }
         return {
@@ -133,7 +150,7 @@ class TablesWorkload:
             "requirements": [{"type": "assert-ref-snapshot-id", "ref": "main", "snapshot-id": parent}],
             "updates": [
                 {"action": "add-snapshot", "snapshot": snapshot},
-                {"action": "set-snapshot-ref", "ref-name": "main", "type": "branch", "snapshot-id": number},
+                {"action": "set-snapshot-ref", "ref-name": "main", "type": "branch", "snapshot-id": snapshot_id},
             ],
         }
 
@@ -143,23 +160,30 @@ class TablesWorkload:
             # A commit whose response was lost may still be in flight. After this one, its requirement fails.
             while not await self._fence(runtime, tables):  # noqa: ASYNC110
                 await asyncio.sleep(RETRY_PAUSE_S)
-            found = []
+            snapshot_sets = []
             for table in tables:
                 for address in self._addresses():
-                    while not (metadata := await self._load("auditor", runtime, table, address)):  # noqa: ASYNC110
-                        await asyncio.sleep(RETRY_PAUSE_S)
+                    metadata = await self._load_until_available(runtime, table, address)
                     snapshots = {snapshot["snapshot-id"] for snapshot in metadata["snapshots"]}
-                    found.append(snapshots)
+                    snapshot_sets.append(snapshots)
                     if lost := self._acknowledged[table] - snapshots:
                         raise GuaranteeViolation(f"table {table} lost the acknowledged snapshots {sorted(lost)}")
                     if extra := self._refused & snapshots:
                         raise GuaranteeViolation(f"table {table} has the refused snapshots {sorted(extra)}")
-            if partial := set.union(*found) - set.intersection(*found):
+            if partial := set.union(*snapshot_sets) - set.intersection(*snapshot_sets):
                 raise GuaranteeViolation(f"the transactions {sorted(partial)} changed only some of {tables}")
         await self._check_files(runtime, objects, credentials)
 
+    async def _load_until_available(self, runtime: Runtime, table: str, address: str) -> Any:
+        while True:
+            metadata = await self._load("auditor", runtime, table, address)
+            if metadata:
+                return metadata
+            await asyncio.sleep(RETRY_PAUSE_S)
+
     async def _fence(self, runtime: Runtime, tables: tuple[str, ...]) -> bool:
-        bases = {table: base for table in tables if (base := await self._load("auditor", runtime, table))}
+        """Commits one more snapshot to `tables`, and returns whether the commit was acknowledged."""
+        bases = await self._load_available("auditor", runtime, tables)
         if len(bases) < len(tables):
             return False
         await self._commit("auditor", runtime, bases, is_keyed=False)
@@ -189,16 +213,20 @@ class TablesWorkload:
 
     async def _retry(self, runtime: Runtime, method: str, path: str, body: object = None, key: str = "") -> Any:
         """Repeats a request until it has a status below 500."""
-        while not 200 <= (result := await self._send(runtime, method, path, body, key))[0] < 500:  # noqa: ASYNC110
+        while True:
+            status, response_body = await self._send(runtime, method, path, body, key)
+            if 200 <= status < 500:
+                return status, response_body
             await asyncio.sleep(RETRY_PAUSE_S)
-        return result
 
     async def _send(
         self, runtime: Runtime, method: str, path: str, body: object = None, key: str = "", address: str = ""
     ) -> tuple[int, Any]:
         """Sends one request, by default to a random node, and returns the status and the decoded body."""
         addresses = self._addresses()
-        url = parse_url(f"http://{address or addresses[runtime.random.integer(0, len(addresses))]}/v1/{path}")
+        if not address:
+            address = addresses[runtime.random.integer(0, len(addresses))]
+        url = parse_url(f"http://{address}/v1/{path}")
         headers = {"Authorization": authorization_of(runtime.net), "Idempotency-Key": key}
         present = [(name, value) for name, value in headers.items() if value]
         request = prepare_request(url, method, present, b"" if body is None else json.encode(body))
@@ -210,5 +238,5 @@ class TablesWorkload:
 
 
 def _current_snapshot(metadata: Any) -> int | None:
-    number: int = metadata["current-snapshot-id"]
-    return None if number == -1 else number
+    snapshot_id: int = metadata["current-snapshot-id"]
+    return None if snapshot_id == -1 else snapshot_id
