@@ -26,6 +26,7 @@ _EXPONENT_MAX = 1100
 """A bound on the binary exponents of bucket boundaries. Those of float64 are between -1074 and 1024."""
 _NUMBER_BITS = 48
 _REFERENCE_PREFIX = 0x7FFA
+"""The upper 16 bits of a reference. They make the value a NaN, and the lower _NUMBER_BITS hold the number."""
 _BOUNDS = np.array([float(2 ** (Decimal(index) / 2**SCHEMA_MAX)) for index in range(2**SCHEMA_MAX)])
 """The bucket bounds in [1, 2) at SCHEMA_MAX. Replicas must agree on them, and `np.exp2` depends on the processor."""
 
@@ -70,8 +71,12 @@ class Histogram(msgspec.Struct, frozen=True, array_like=True, gc=False):
         upper = np.where(keys < 0, -inner, outer)
         if not self.zero_count:
             return lower, upper, counts
-        at = keys.searchsorted(0)
-        return np.insert(lower, at, -threshold), np.insert(upper, at, threshold), np.insert(counts, at, self.zero_count)
+        zero_index = keys.searchsorted(0)
+        return (
+            np.insert(lower, zero_index, -threshold),
+            np.insert(upper, zero_index, threshold),
+            np.insert(counts, zero_index, self.zero_count),
+        )
 
 
 def make_histogram(
@@ -88,26 +93,33 @@ def make_histogram(
     """
     if not SCHEMA_MIN <= schema <= 52:
         raise ValueError(f"a histogram has the scale or schema {schema}, which is not between {SCHEMA_MIN} and 52")
-    counts = np.concatenate([negative[1], positive[1]])
+    negative_indexes, negative_counts = negative
+    positive_indexes, positive_counts = positive
+    counts = np.concatenate([negative_counts, positive_counts])
     are_scalars_valid = all(0 <= number < math.inf for number in (count, *zero))
     are_buckets_valid = ((counts >= 0) & (counts < math.inf)).all()
     if not are_scalars_valid or not are_buckets_valid:
         raise ValueError("a count or the zero threshold of a histogram is negative or not finite")
     stored_schema = min(schema, SCHEMA_MAX)
-    indexes = _merge_indexes(np.concatenate([negative[0], positive[0]]), schema - stored_schema)
-    if (np.abs(indexes[counts > 0]) > _EXPONENT_MAX * 2.0**stored_schema + 1).any():
+    indexes = _merge_indexes(np.concatenate([negative_indexes, positive_indexes]), schema - stored_schema)
+    index_max = _EXPONENT_MAX * 2.0**stored_schema + 1
+    if (np.abs(indexes[counts > 0]) > index_max).any():
         raise ValueError("a bucket of a histogram is outside the range of floating-point numbers")
     keys = indexes + _KEY_OFFSET
-    keys[: len(negative[0])] *= -1
-    return limit_buckets(Histogram(stored_schema, count, total, *zero, *_pack(*_add_equal_keys(keys, counts))))
+    keys[: len(negative_indexes)] *= -1
+    buckets = _pack(*_add_equal_keys(keys, counts))
+    return limit_buckets(Histogram(stored_schema, count, total, *zero, *buckets))
 
 
 def limit_buckets(histogram: Histogram) -> Histogram:
     """Lowers the schema of a histogram until it has at most BUCKETS_MAX buckets."""
     while len(histogram.counts) > BUCKETS_MAX:
         schema = histogram.schema - 1
-        keys, counts = _pack(*_add_equal_keys(_keys_at(histogram, schema), histogram.counts))
-        histogram = msgspec.structs.replace(histogram, schema=schema, packed_keys=keys, packed_counts=counts)
+        keys, counts = _add_equal_keys(_keys_at(histogram, schema), histogram.counts)
+        packed_keys, packed_counts = _pack(keys, counts)
+        histogram = msgspec.structs.replace(
+            histogram, schema=schema, packed_keys=packed_keys, packed_counts=packed_counts
+        )
     return histogram
 
 
@@ -122,13 +134,16 @@ def add(histograms: Sequence[Histogram], subtracted: Histogram | None = None) ->
         terms = [_widen_zero_bucket(term, threshold) for term in terms]
         first = terms[0]
     counts = np.frombuffer(b"".join([term.packed_counts for term in terms]), "<f8")
-    if all(term.packed_keys == first.packed_keys and term.schema == schema for term in terms):
+    have_same_buckets = all(term.packed_keys == first.packed_keys and term.schema == schema for term in terms)
+    if have_same_buckets:
         buckets = _pack(first.keys, counts.reshape(len(terms), -1).sum(axis=0))
     else:
-        buckets = _pack(*_add_equal_keys(np.concatenate([_keys_at(term, schema) for term in terms]), counts))
+        keys = np.concatenate([_keys_at(term, schema) for term in terms])
+        buckets = _pack(*_add_equal_keys(keys, counts))
     count = sum([term.count for term in terms])
     total = _exact_sum([term.sum for term in terms])
-    return Histogram(schema, count, total, threshold, sum([term.zero_count for term in terms]), *buckets)
+    zero_count = sum([term.zero_count for term in terms])
+    return Histogram(schema, count, total, threshold, zero_count, *buckets)
 
 
 def multiply(histogram: Histogram, factor: float) -> Histogram:
@@ -151,30 +166,34 @@ def is_reset(previous: Histogram, current: Histogram) -> bool:
     """Returns whether a counter was reset between two samples: a count has decreased, or the resolution increased."""
     if current.count < previous.count or current.schema > previous.schema:
         return True
-    if (previous.packed_keys, previous.schema, previous.zero_threshold) == (
-        current.packed_keys,
-        current.schema,
-        current.zero_threshold,
-    ):
+    have_same_buckets = (
+        previous.packed_keys == current.packed_keys
+        and previous.schema == current.schema
+        and previous.zero_threshold == current.zero_threshold
+    )
+    if have_same_buckets:
         return current.zero_count < previous.zero_count or bool((current.counts < previous.counts).any())
-    change = add([current], previous)
-    return change.zero_threshold != current.zero_threshold or change.zero_count < 0 or bool((change.counts < 0).any())
+    change = add([current], subtracted=previous)
+    if change.zero_threshold != current.zero_threshold:
+        return True
+    return change.zero_count < 0 or bool((change.counts < 0).any())
 
 
 def is_reference(values: _Floats) -> NDArray[np.bool_]:
     """Returns a mask of the values that refer to histograms."""
-    mask: NDArray[np.bool_] = values.view(np.int64) >> _NUMBER_BITS == _REFERENCE_PREFIX
+    mask: NDArray[np.bool_] = (values.view(np.int64) >> _NUMBER_BITS) == _REFERENCE_PREFIX
     return mask
 
 
 def to_references(numbers: Sequence[int] | _Integers) -> _Floats:
     """Returns the sample values that refer to the histograms with the given numbers."""
-    return (np.asarray(numbers, np.int64) | _REFERENCE_PREFIX << _NUMBER_BITS).view(np.float64)
+    bits = np.asarray(numbers, np.int64) | (_REFERENCE_PREFIX << _NUMBER_BITS)
+    return bits.view(np.float64)
 
 
 def to_numbers(references: _Floats) -> _Integers:
     """Returns the numbers of the histograms to which sample values refer."""
-    return references.view(np.int64) & (1 << _NUMBER_BITS) - 1
+    return references.view(np.int64) & ((1 << _NUMBER_BITS) - 1)
 
 
 def _exact_sum(values: list[float]) -> float:
@@ -194,11 +213,13 @@ def _negate(histogram: Histogram) -> Histogram:
 
 
 def _pack(keys: NDArray[np.integer], counts: _Floats) -> tuple[bytes, bytes]:
+    """Returns the `packed_keys` and `packed_counts` of the non-empty buckets."""
     is_used = counts != 0
     return keys[is_used].astype("<i4", copy=False).tobytes(), counts[is_used].astype("<f8", copy=False).tobytes()
 
 
 def _add_equal_keys(keys: NDArray[np.integer], counts: _Floats) -> tuple[NDArray[np.integer], _Floats]:
+    """Returns the distinct keys in ascending order, and the total count of each."""
     if not len(keys):
         return keys, counts
     order = keys.argsort(kind="stable")
@@ -208,7 +229,8 @@ def _add_equal_keys(keys: NDArray[np.integer], counts: _Floats) -> tuple[NDArray
 
 
 def _merge_indexes(indexes: NDArray[np.integer], schema_decrease: int) -> NDArray[np.integer]:
-    return (indexes - 1 >> schema_decrease) + 1
+    """Returns the index that each bucket has at a schema that is lower by `schema_decrease`."""
+    return ((indexes - 1) >> schema_decrease) + 1
 
 
 def _keys_at(histogram: Histogram, schema: int) -> NDArray[np.integer]:
@@ -216,16 +238,23 @@ def _keys_at(histogram: Histogram, schema: int) -> NDArray[np.integer]:
     keys = histogram.keys
     if schema == histogram.schema:
         return keys
-    merged: NDArray[np.integer] = _merge_indexes(np.abs(keys) - _KEY_OFFSET, histogram.schema - schema) + _KEY_OFFSET
+    indexes = np.abs(keys) - _KEY_OFFSET
+    merged: NDArray[np.integer] = _merge_indexes(indexes, histogram.schema - schema) + _KEY_OFFSET
     return np.where(keys < 0, -merged, merged)
 
 
 def _magnitudes(keys: NDArray[np.integer], schema: int) -> tuple[_Floats, _Floats]:
     """Returns the absolute values of each bucket's two bounds, the smaller one first."""
-    indexes = (np.abs(keys) - _KEY_OFFSET - np.array([[1], [0]], np.int64)) << SCHEMA_MAX - schema
+    # Bucket `i` lies between the bounds `i - 1` and `i`, which become the two rows.
+    bound_indexes = np.abs(keys) - _KEY_OFFSET - np.array([[1], [0]], np.int64)
+    indexes = bound_indexes << (SCHEMA_MAX - schema)
+    mantissas = _BOUNDS[indexes % len(_BOUNDS)]
+    exponents = (indexes >> SCHEMA_MAX).astype(np.int32)
     with np.errstate(over="ignore", under="ignore"):
-        bounds = np.ldexp(_BOUNDS[indexes % len(_BOUNDS)], (indexes >> SCHEMA_MAX).astype(np.int32))
-    inner, outer = np.where(indexes == sys.float_info.max_exp << SCHEMA_MAX, sys.float_info.max, bounds)
+        bounds = np.ldexp(mantissas, exponents)
+    # The bound 2^1024 overflows, so the largest finite number replaces it.
+    is_last_finite = indexes == (sys.float_info.max_exp << SCHEMA_MAX)
+    inner, outer = np.where(is_last_finite, sys.float_info.max, bounds)
     return inner, outer
 
 
@@ -243,7 +272,8 @@ def _common_threshold(histograms: Sequence[Histogram]) -> float:
 def _widen_zero_bucket(histogram: Histogram, threshold: float) -> Histogram:
     if histogram.zero_threshold == threshold:
         return histogram
-    is_inside = _magnitudes(histogram.keys, histogram.schema)[1] <= threshold
+    _, outer = _magnitudes(histogram.keys, histogram.schema)
+    is_inside = outer <= threshold
     zero_count = histogram.zero_count + float(histogram.counts[is_inside].sum())
     buckets = _pack(histogram.keys[~is_inside], histogram.counts[~is_inside])
     return Histogram(histogram.schema, histogram.count, histogram.sum, threshold, zero_count, *buckets)

@@ -74,12 +74,15 @@ class _Parameters:
         if not self.text(name):
             return 0
         try:
-            if (found := _RFC_3339.fullmatch(self.text(name))) is None:
+            match = _RFC_3339.fullmatch(self.text(name))
+            if match is None:
                 raise ValueError("expected an RFC 3339 time")
-            seconds = int(datetime.fromisoformat(found[1] + found[3]).timestamp())
+            date_and_time, fraction, zone = match.groups(default="")
+            seconds = int(datetime.fromisoformat(date_and_time + zone).timestamp())
         except ValueError as error:
             raise InvalidQuery(f"unable to parse param '{name}': {error}") from None
-        return min(TIME_NS_MAX, max(1, seconds * 10**9 + int((found[2] or "").ljust(9, "0"))))
+        time_ns = seconds * 10**9 + int(fraction.ljust(9, "0"))
+        return min(TIME_NS_MAX, max(1, time_ns))
 
     def tags(self, name: str) -> list[tuple[str, str]]:
         """Returns the key-value pairs of the JSON objects in query parameter `name`. Raises InvalidQuery."""
@@ -137,13 +140,16 @@ class JaegerApi:
         return _json_response(result, 200, scanner.warnings)
 
     async def _services(self, scanner: BatchScanner, _: _Parameters) -> list[str]:
-        return list(dict.fromkeys(operation[0] for operation in await scanner.operations()))
+        operations = await scanner.operations()
+        return list(dict.fromkeys(service for service, _, _ in operations))
 
     async def _services_v3(self, scanner: BatchScanner, parameters: _Parameters) -> object:
         return {"services": await self._services(scanner, parameters)}
 
     async def _operation_names(self, scanner: BatchScanner, _: _Parameters, service: str) -> list[str]:
-        return list(dict.fromkeys(operation[1] for operation in await scanner.operations() if operation[0] == service))
+        operations = await scanner.operations()
+        names = [name for service_name, name, _ in operations if service_name == service]
+        return list(dict.fromkeys(names))
 
     async def _find_operations(self, scanner: BatchScanner, parameters: _Parameters) -> list[dict[str, str]]:
         wanted = parameters.required("service")
@@ -158,9 +164,10 @@ class JaegerApi:
         return {"operations": await self._find_operations(scanner, parameters)}
 
     async def _get_trace(self, scanner: BatchScanner, _: _Parameters, trace_id: str) -> list[msgspec.Raw]:
-        if not (found := await _render_classic_traces(scanner, [parse_id(trace_id, 16)])):
+        traces = await _render_classic_traces(scanner, [parse_id(trace_id, 16)])
+        if not traces:
             raise _not_found(scanner, "trace not found")
-        return found
+        return traces
 
     async def _get_trace_v3(self, scanner: BatchScanner, _: _Parameters, trace_id: str) -> object:
         return await _render_v3(scanner, [parse_id(trace_id, 16)])
@@ -183,15 +190,15 @@ class JaegerApi:
             min_duration_ns=parameters.duration_ns("minDuration"),
             max_duration_ns=parameters.duration_ns("maxDuration") or TIME_NS_MAX,
         )
-        return await _render_classic_traces(
-            scanner, await _find_trace_ids_up_to_limit(scanner, where, parameters.integer("limit"))
-        )
+        trace_ids = await _find_trace_ids_up_to_limit(scanner, where, parameters.integer("limit"))
+        return await _render_classic_traces(scanner, trace_ids)
 
     async def _search_v3(self, scanner: BatchScanner, parameters: _Parameters) -> object:
         tags = parameters.tags("query.attributes")
         for name, value in parameters.pairs:
             if name.startswith("query.attributes[") and name.endswith("]"):
-                tags.append((name.removeprefix("query.attributes[")[:-1], value))
+                key = name.removeprefix("query.attributes[").removesuffix("]")
+                tags.append((key, value))
         where = _build_filter(
             tags,
             service=parameters.text("query.service_name"),
@@ -202,11 +209,13 @@ class JaegerApi:
             max_duration_ns=parameters.duration_ns("query.duration_max") or TIME_NS_MAX,
         )
         limit = parameters.integer("query.search_depth") or parameters.integer("query.num_traces")
-        return await _render_v3(scanner, await _find_trace_ids_up_to_limit(scanner, where, limit))
+        trace_ids = await _find_trace_ids_up_to_limit(scanner, where, limit)
+        return await _render_v3(scanner, trace_ids)
 
     async def _list_dependencies(self, scanner: BatchScanner, parameters: _Parameters) -> list[dict[str, object]]:
         end_ms = parameters.integer("endTs") or int(self._clock.wall_s() * 1000) + 1
-        start_ms = max(0, end_ms - (parameters.integer("lookback") or DEFAULT_LOOKBACK_MS))
+        lookback_ms = parameters.integer("lookback") or DEFAULT_LOOKBACK_MS
+        start_ms = max(0, end_ms - lookback_ms)
         service = parameters.text("service")
         return [
             {"parent": dependency.parent, "child": dependency.child, "callCount": dependency.call_count}
@@ -236,7 +245,8 @@ def _build_filter(tags: Sequence[tuple[str, str]], **conditions: Any) -> Filter:
 async def _find_trace_ids_up_to_limit(scanner: BatchScanner, where: Filter, limit: int) -> list[bytes]:
     if limit > LIMIT_MAX:
         raise InvalidQuery(f"a search may return at most {LIMIT_MAX} traces")
-    return (await find_trace_ids(scanner, where, limit or DEFAULT_LIMIT))[0]
+    trace_ids, _ = await find_trace_ids(scanner, where, limit or DEFAULT_LIMIT)
+    return trace_ids
 
 
 async def _render_classic_traces(scanner: BatchScanner, trace_ids: Sequence[bytes]) -> list[msgspec.Raw]:
@@ -252,7 +262,8 @@ def _not_found(scanner: BatchScanner, message: str) -> HttpError:
 
 
 async def _render_v3(scanner: BatchScanner, trace_ids: Sequence[bytes]) -> object:
-    if not (traces := await load_traces(scanner, trace_ids, with_data=True)):
+    traces = await load_traces(scanner, trace_ids, with_data=True)
+    if not traces:
         raise _not_found(scanner, "No traces found")
     return {"result": {"resourceSpans": await render_otlp_spans(traces, scanner)}}
 

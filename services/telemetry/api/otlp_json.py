@@ -59,7 +59,8 @@ def _encode_length_delimited(data: bytes) -> bytes:
 
 
 def _parse_bounded_integer(value: object, low: int, high: int) -> int:
-    if not (type(value) in (int, str) or (type(value) is float and value.is_integer())):
+    is_whole_float = type(value) is float and value.is_integer()
+    if type(value) not in (int, str) and not is_whole_float:
         raise TypeError("expected an integer")
     number = int(value)  # type: ignore[call-overload]  # the type is checked above
     if not low <= number < high:
@@ -74,12 +75,14 @@ def _encode_boolean(value: object) -> bytes:
 
 
 def _encode_base64(value: str) -> bytes:
-    return _encode_length_delimited(base64.b64decode(value + "=" * (-len(value) % 4), altchars=b"-_", validate=True))
+    padding = "=" * (-len(value) % 4)
+    return _encode_length_delimited(base64.b64decode(value + padding, altchars=b"-_", validate=True))
 
 
 def _encode_sint32(value: object) -> bytes:
     number = _parse_bounded_integer(value, -(1 << 31), 1 << 31)
-    return encode_varint(number << 1 ^ number >> 31)
+    zigzag = (number << 1) ^ (number >> 31)
+    return encode_varint(zigzag)
 
 
 _SCALARS: dict[int, tuple[int, Callable[[Any], bytes]]] = {
@@ -115,7 +118,8 @@ def _field_encoder(field: FieldDescriptor) -> tuple[int, Callable[[Any], bytes]]
         return LENGTH_DELIMITED, lambda value: _encode_length_delimited(bytes.fromhex(value))
     if field.enum_type is not None:
         numbers = {member.name: member.number for member in field.enum_type.values}
-        return VARINT, lambda value: _SCALARS[FieldDescriptor.TYPE_INT32][1](numbers.get(value, value))
+        _, encode_int32 = _SCALARS[FieldDescriptor.TYPE_INT32]
+        return VARINT, lambda value: encode_int32(numbers.get(value, value))
     return _SCALARS[field.type]
 
 
@@ -167,10 +171,10 @@ def _decode_document(body: bytes) -> object:
         return decode_json_value(_LONE_SURROGATE.sub("\ufffd", text))
 
 
-async def _encode_message(document: object, kind: Descriptor, depth: int, pacer: CooperativeYielder) -> bytes:
+async def _encode_message(document: object, kind: Descriptor, depth_left: int, pacer: CooperativeYielder) -> bytes:
     if not isinstance(document, dict):
         raise InvalidPayload(f"{kind.name} must be a JSON object")
-    if not depth:
+    if not depth_left:
         raise InvalidPayload(f"the request is nested more than {DEPTH_MAX} levels deep")
     fields = _fields_by_name(kind)
     parts = []
@@ -185,7 +189,7 @@ async def _encode_message(document: object, kind: Descriptor, depth: int, pacer:
         for item in items:
             if is_repeated:
                 await pacer.record_work(8)
-            content = item if message is None else await _encode_message(item, message, depth - 1, pacer)
+            content = item if message is None else await _encode_message(item, message, depth_left - 1, pacer)
             try:
                 parts.append(tag + encode(content))
             except (TypeError, ValueError, OverflowError) as error:

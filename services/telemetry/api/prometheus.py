@@ -53,6 +53,7 @@ _JSON = "application/json"
 _TRUNCATED = "results truncated due to limit"
 _SAMPLES_PER_SERIES = 16
 """The memory overhead of each series in a query result, expressed as an equivalent number of samples."""
+_SAMPLE_BYTES = 8
 _RFC_3339 = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d{1,9})?(?:Z|[-+]\d\d:\d\d)", re.ASCII)
 _EXTREME_TIMES_MS = {"-292273086-05-16T16:47:06Z": -TIME_MS_MAX, "292277025-08-18T07:12:54.999999999Z": TIME_MS_MAX}
 """The timestamps that Prometheus's Go client sends for an unbounded range, mapped to milliseconds."""
@@ -198,8 +199,11 @@ class PrometheusApi:
         return await self._evaluate(parameters, partial(self._engine.instant, parameters.text("query"), time_ms))
 
     async def _handle_query_range(self, parameters: _Parameters) -> Response:
-        span = parameters.time_ms("start"), parameters.time_ms("end"), parameters.duration_ms("step")
-        return await self._evaluate(parameters, partial(self._engine.range, parameters.text("query"), *span))
+        start_ms = parameters.time_ms("start")
+        end_ms = parameters.time_ms("end")
+        step_ms = parameters.duration_ms("step")
+        run = partial(self._engine.range, parameters.text("query"), start_ms, end_ms, step_ms)
+        return await self._evaluate(parameters, run)
 
     async def _evaluate(self, parameters: _Parameters, run: Callable[..., Awaitable[QueryResult[Any]]]) -> Response:
         limit = parameters.limit()
@@ -224,7 +228,7 @@ class PrometheusApi:
         elif isinstance(value, Vector):
             items = value.samples
             histogram_bytes = sum([point.size_bytes for _, point in value.samples if isinstance(point, Histogram)])
-        samples += len(items) * _SAMPLES_PER_SERIES + histogram_bytes // 8
+        samples += len(items) * _SAMPLES_PER_SERIES + histogram_bytes // _SAMPLE_BYTES
         if 0 < limit < len(items):
             del items[limit:]
             warnings.append(_TRUNCATED)
@@ -236,26 +240,31 @@ class PrometheusApi:
         if end_ms < start_ms:
             raise _invalid_parameter_error("end", "end timestamp must not be before start timestamp")
         try:
-            selectors = [*dict.fromkeys(find_selectors(parse(parameters.text("query"))))]
+            expression = parse(parameters.text("query"))
+            selectors = list(dict.fromkeys(find_selectors(expression)))
         except QueryError as error:
             raise _invalid_parameter_error("query", error.message) from None
         warnings = await self._catalog.read_barrier()
         # The size is known only afterwards. The server charges the finished body to the same budget.
         async with self._engine.admit() as execution, self._budget.reserve(EXEMPLAR_BYTES_MAX):
-            found, is_complete = await self._catalog.select_exemplars(selectors, start_ms, end_ms)
-            series = [*found]
+            exemplars_by_series, is_complete = await self._catalog.select_exemplars(selectors, start_ms, end_ms)
+            series = [*exemplars_by_series]
             pieces = list[msgspec.Raw]()
             size = 0
             for index in await execution.sort_order(series):
-                exemplars = await execution.map(_encode_exemplar, sorted(found[series[index]]))
-                piece = msgspec.json.encode({"seriesLabels": dict(series[index]), "exemplars": exemplars})
+                labels = series[index]
+                exemplars = await execution.map(_encode_exemplar, sorted(exemplars_by_series[labels]))
+                piece = msgspec.json.encode({"seriesLabels": dict(labels), "exemplars": exemplars})
                 size += len(piece)
                 if size > EXEMPLAR_BYTES_MAX:
                     is_complete = False
                     break
                 pieces.append(msgspec.Raw(piece))
-            warnings = warnings if is_complete else [*warnings, _TRUNCATED]
-            body = {"status": "success", "data": pieces} | ({"warnings": warnings} if warnings else {})
+            if not is_complete:
+                warnings = [*warnings, _TRUNCATED]
+            body = {"status": "success", "data": pieces}
+            if warnings:
+                body["warnings"] = warnings
             return Response(200, msgspec.json.encode(body), _JSON)
 
     async def _handle_series(self, parameters: _Parameters) -> Response:
@@ -282,7 +291,7 @@ class PrometheusApi:
         end_ms = parameters.time_ms("end", TIME_MS_MAX)
         limit = min(parameters.limit() or LISTED_MAX, LISTED_MAX)
         warnings: list[str] = await self._catalog.read_barrier()
-        found: dict[_ItemT, None] = {}
+        distinct: dict[_ItemT, None] = {}
         async with self._engine.admit() as execution:
             selectors = []
             for text in parameters.all("match[]"):
@@ -291,17 +300,20 @@ class PrometheusApi:
                     selectors.append(parse_selector(text))
                 except QueryError as error:
                     raise _invalid_parameter_error("match[]", error.message) from None
-            for matchers in selectors or [[]]:
+            if not selectors:
+                selectors.append([])  # An empty list of matchers selects all series.
+            for matchers in selectors:
                 remaining = iter(await read(matchers, start_ms, end_ms))
-                while len(found) <= LISTED_MAX:
+                while len(distinct) <= LISTED_MAX:
                     part = dict.fromkeys(islice(remaining, PIECE_SERIES))
                     if not part:
                         break
-                    found.update(part)
+                    distinct.update(part)
                     await execution.yield_if_due()
-            unsorted = list(found)
-            items = await execution.map(unsorted.__getitem__, (await execution.sort_order(unsorted))[:limit])
-        if len(items) < len(found):
+            unsorted = list(distinct)
+            order = await execution.sort_order(unsorted)
+            items = await execution.map(unsorted.__getitem__, order[:limit])
+        if len(items) < len(distinct):
             warnings = [*warnings, _TRUNCATED]
         pieces = _encode_collection(items, b"[]", lambda part: list(map(to_json, part)))
         return await self._respond(pieces, len(items) * _SAMPLES_PER_SERIES, warnings)
@@ -312,13 +324,15 @@ class PrometheusApi:
         metric = parameters.text("metric")
         warnings = await self._catalog.read_barrier()
         families = dict(await self._catalog.metadata())
-        names = [name for name in ([metric] if metric else sorted(families)) if name in families]
+        requested = [metric] if metric else sorted(families)
+        names = [name for name in requested if name in families]
+        names_max = limit if limit >= 0 else None
+        descriptions_max = per_metric if per_metric > 0 else None
 
         def to_json(part: list[str]) -> object:
-            kept = slice(per_metric if per_metric > 0 else None)
-            return {name: [description._asdict() for description in families[name][kept]] for name in part}
+            return {name: [description._asdict() for description in families[name][:descriptions_max]] for name in part}
 
-        pieces = _encode_collection(names[: limit if limit >= 0 else None], b"{}", to_json)
+        pieces = _encode_collection(names[:names_max], b"{}", to_json)
         return await self._respond(pieces, len(names) * _SAMPLES_PER_SERIES, warnings)
 
     async def _build_info(self, _: _Parameters) -> Response:
@@ -330,11 +344,11 @@ class PrometheusApi:
         self, data: Iterable[bytes], samples: int, warnings: Sequence[str], infos: Sequence[str] = ()
     ) -> Response:
         """Returns a success response. `samples` is the size of the result, which stays in memory until it is sent."""
-        annotations = [
-            b',"%b":%b' % (key, msgspec.json.encode(texts))
-            for key, texts in ((b"warnings", warnings), (b"infos", infos))
-            if texts
-        ]
+        annotations = []
+        if warnings:
+            annotations.append(b',"warnings":' + msgspec.json.encode(warnings))
+        if infos:
+            annotations.append(b',"infos":' + msgspec.json.encode(infos))
         chunks = _join_into_chunks(chain([b'{"status":"success","data":'], data, annotations, [b"}"]))
         first = next(chunks)
         if len(first) < CHUNK_BYTES:
@@ -375,11 +389,16 @@ def _unescape_name(name: str) -> str:
     if not name.startswith("U__"):
         return name
     try:
-        decoded = _NAME_ESCAPE.sub(lambda found: chr(int(found[1], 16)) if found[1] else "_", name[3:])
-        decoded.encode()
+        decoded = _NAME_ESCAPE.sub(_unescape_character, name.removeprefix("U__"))
+        decoded.encode()  # Raises UnicodeEncodeError, a ValueError, for a surrogate.
     except ValueError:
         return name
     return decoded
+
+
+def _unescape_character(escape: re.Match[str]) -> str:
+    code_point = escape[1]
+    return chr(int(code_point, 16)) if code_point else "_"
 
 
 def _encode_collection(
@@ -389,7 +408,10 @@ def _encode_collection(
     yield brackets[:1]
     remaining = iter(items)
     for start in range(0, len(items), PIECE_SERIES):
-        yield (b"," if start else b"") + msgspec.json.encode(to_json(list(islice(remaining, PIECE_SERIES))))[1:-1]
+        batch = list(islice(remaining, PIECE_SERIES))
+        without_brackets = msgspec.json.encode(to_json(batch))[1:-1]
+        separator = b"," if start else b""
+        yield separator + without_brackets
     yield brackets[1:]
 
 

@@ -60,7 +60,8 @@ _CUSTOM_BUCKETS_SCHEMA = -53
 _SENT_BUCKETS_MAX = 16_384
 _TAIL_BYTES = 18
 _ZERO_TAIL_BYTES = 9
-_VARINT_WEIGHTS = 1 << 7 * np.arange(6)
+_VARINT_WEIGHTS = 1 << (7 * np.arange(6))
+"""The place value of each byte of a six-byte varint."""
 _HISTOGRAM_COST_US = 100
 _EXEMPLAR_COST_US = 10
 
@@ -75,6 +76,7 @@ class _Attachments:
 
     series: list[tuple[Labels, bytes]] = field(default_factory=list)
     count: int = 0
+    """The total number of histograms and exemplars."""
 
 
 class RemoteWriteApi:
@@ -109,7 +111,8 @@ class RemoteWriteApi:
         self._in_flight_bytes += size
         try:
             invalid = WriteResult()
-            result = await self._store.write(await self.parse(bytes(snappy.decompress_raw(request.body)), invalid))
+            batch = await self.parse(bytes(snappy.decompress_raw(request.body)), invalid)
+            result = await self._store.write(batch)
         except (DecompressionError, DecodeError, InvalidPayload) as error:
             raise HttpError(400, f"the body is not a snappy-compressed WriteRequest: {error}") from None
         except ReplicaError as error:
@@ -137,29 +140,44 @@ class RemoteWriteApi:
             labels += part.labels
             times_ms.append(part.times_ms)
             values.append(part.values)
-        more = await _convert_attachments(attachments, len(labels), invalid)
-        columns = np.concatenate([*times_ms, more.times_ms]), np.concatenate([*values, more.values])
-        labels += more.labels
-        return SampleBatch(labels, *columns, descriptions, histograms=more.histograms, exemplars=more.exemplars)
+        attached = await _convert_attachments(attachments, len(labels), invalid)
+        labels += attached.labels
+        times_ms.append(attached.times_ms)
+        values.append(attached.values)
+        return SampleBatch(
+            labels,
+            np.concatenate(times_ms),
+            np.concatenate(values),
+            descriptions,
+            histograms=attached.histograms,
+            exemplars=attached.exemplars,
+        )
 
     def _parse_series(self, messages: Sequence[bytes], earlier_samples: int, attachments: _Attachments) -> SampleBatch:
+        """Returns the float samples of encoded `TimeSeries` messages, and adds the rest to `attachments`."""
         joined = b"".join([message[-_TAIL_BYTES:].rjust(_TAIL_BYTES, b"\xff") for message in messages])
         tails = np.frombuffer(joined, np.uint8).reshape(-1, _TAIL_BYTES)
-        # A tail is 12 10 09 <value> 10 <time>, or 12 07 10 <time>. The time is a varint of six bytes.
+        # With a value, the tail is 12 10 09 <value> 10 <time>. The value is in bytes 3 to 10, and the time in 12 to 17.
+        # With a zero, it is 12 07 10 <time>, which starts at byte 9.
+        # The time is a varint of six bytes: all but the last have the continuation bit.
         has_time = (tails[:, 11] == 0x10) & (tails[:, 12:17] >= 0x80).all(axis=1) & (tails[:, 17] < 0x80)
         has_value = has_time & (tails[:, 0] == 0x12) & (tails[:, 1] == 0x10) & (tails[:, 2] == 0x09)
         is_zero = has_time & (tails[:, 9] == 0x12) & (tails[:, 10] == 0x07)
-        cuts = np.where(has_value, -_TAIL_BYTES, np.where(is_zero, -_ZERO_TAIL_BYTES, 0)).tolist()
+        zero_cuts = np.where(is_zero, -_ZERO_TAIL_BYTES, 0)
+        # Each cut is the end of a message's labels. It is 0 for an unknown tail, which results in empty labels.
+        cuts = np.where(has_value, -_TAIL_BYTES, zero_cuts).tolist()
         cache = self._cache
         labels = [cache[message[:cut]] for message, cut in zip(messages, cuts, strict=True)]
         times_ms = (tails[:, 12:] & 0x7F) @ _VARINT_WEIGHTS
-        values = np.where(has_value, tails[:, 3:11].copy().view("<i8")[:, 0], 0).view(np.float64)
+        value_bits = tails[:, 3:11].copy().view("<i8")[:, 0]
+        values = np.where(has_value, value_bits, 0).view(np.float64)
         if all(labels):
             return SampleBatch(labels, times_ms, values)
 
+        # Keep the samples of the fast path, and parse the messages with empty labels in full.
         positions = [*compress(range(len(labels)), labels)]
-        times = times_ms[positions].tolist()
-        numbers = values[positions].tolist()
+        all_times_ms = times_ms[positions].tolist()
+        all_values = values[positions].tolist()
         all_labels = [*filter(None, labels)]
         for position, cached in enumerate(labels):
             if not cached:
@@ -173,12 +191,12 @@ class RemoteWriteApi:
                         raise HttpError(413, f"the request has over {REQUEST_HISTOGRAMS_MAX} histograms and exemplars")
                 positions += [position] * count
                 all_labels += [_labels_of(series)] * count
-                times += [sample.timestamp for sample in series.samples]
-                numbers += [sample.value for sample in series.samples]
+                all_times_ms += [sample.timestamp for sample in series.samples]
+                all_values += [sample.value for sample in series.samples]
         # Restore the order of the request, because the first of two duplicates wins.
         order = np.argsort(np.array(positions, np.int64), kind="stable")
         all_labels = [*map(all_labels.__getitem__, order.tolist())]
-        return SampleBatch(all_labels, np.array(times, np.int64)[order], np.array(numbers, np.float64)[order])
+        return SampleBatch(all_labels, np.array(all_times_ms, np.int64)[order], np.array(all_values, np.float64)[order])
 
 
 async def _convert_attachments(attachments: _Attachments, first_position: int, invalid: WriteResult) -> SampleBatch:
@@ -238,10 +256,13 @@ def _convert_buckets(
     if max(len(spans), len(deltas), len(floats)) > _SENT_BUCKETS_MAX:
         raise ValueError(f"a histogram has more than {_SENT_BUCKETS_MAX} buckets")
     counts = np.array(floats[:], np.float64) if floats else np.array(deltas[:], np.float64).cumsum()
-    offsets, lengths = np.array([(span.offset, span.length) for span in spans], np.int64).reshape(-1, 2).T
+    span_rows = np.array([(span.offset, span.length) for span in spans], np.int64).reshape(-1, 2)
+    offsets, lengths = span_rows.T
     if lengths.sum() != len(counts) or (offsets[1:] < 0).any():
         raise ValueError("the spans of a histogram overlap, or do not match its number of buckets")
-    return offsets.cumsum().repeat(lengths) + np.arange(len(counts)), counts
+    # A span's offset is the gap after the previous span, so an index is the bucket's position plus all gaps before it.
+    gaps = offsets.cumsum().repeat(lengths)
+    return gaps + np.arange(len(counts)), counts
 
 
 async def _parse_request(data: bytes) -> tuple[list[bytes], list[tuple[str, FamilyMetadata]]]:
@@ -254,10 +275,9 @@ async def _parse_request(data: bytes) -> tuple[list[bytes], list[tuple[str, Fami
         message = pb.WriteRequest.FromString(piece)
         _check_count(len(timeseries) + len(message.timeseries))
         timeseries += message.timeseries[:]
-        descriptions += [
-            (metadata.metric_family_name, (_METRIC_TYPES.get(metadata.type, "unknown"), metadata.help, metadata.unit))
-            for metadata in message.metadata[: REQUEST_METADATA_MAX - len(descriptions)]
-        ]
+        for metadata in message.metadata[: REQUEST_METADATA_MAX - len(descriptions)]:
+            metric_type = _METRIC_TYPES.get(metadata.type, "unknown")
+            descriptions.append((metadata.metric_family_name, (metric_type, metadata.help, metadata.unit)))
     return timeseries, descriptions
 
 
@@ -277,7 +297,8 @@ def _split_into_batches(messages: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
     for first in range(0, len(messages), SERIES_PER_STEP):
         rest = messages[first : first + SERIES_PER_STEP]
         while rest:
-            count = max(1, bisect_right([*accumulate(map(len, rest))], STEP_BYTES))
+            cumulative_bytes = [*accumulate(map(len, rest))]
+            count = max(1, bisect_right(cumulative_bytes, STEP_BYTES))
             if len(rest[0]) > SERIES_BYTES_MAX:
                 raise HttpError(413, f"a series in the request exceeds {SERIES_BYTES_MAX} bytes")
             yield rest[:count]
@@ -286,7 +307,8 @@ def _split_into_batches(messages: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
 
 def _check_headers(request: Request) -> None:
     media_type, _, parameters = request.headers.get("content-type", "application/x-protobuf").partition(";")
-    message = parameters.partition("proto=")[2].partition(";")[0].strip(' "')
+    _, _, proto_parameter = parameters.partition("proto=")
+    message = proto_parameter.partition(";")[0].strip(' "')
     if media_type.strip().lower() != "application/x-protobuf" or message not in ("", "prometheus.WriteRequest"):
         raise HttpError(415, "only remote write 1.0 (prometheus.WriteRequest) is supported")
     if request.headers.get("content-encoding", "snappy").lower() != "snappy":
@@ -313,4 +335,6 @@ def _parse_label_prefix(prefix: bytes) -> Labels:
         series = pb.TimeSeries.FromString(prefix)
     except DecodeError:
         return ()
-    return () if series.samples or series.histograms or series.exemplars else _labels_of(series)
+    if series.samples or series.histograms or series.exemplars:
+        return ()
+    return _labels_of(series)

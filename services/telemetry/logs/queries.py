@@ -37,22 +37,22 @@ async def search_logs(
     position = max(scanner.last_position, after or 0)
     has_older = False
     if after is None:
-        found = await _find_latest(scanner, where, limit, before)
-        has_older = len(found) == limit or sum(map(_size_bytes, found)) >= QUERY_BYTES_MAX
-        if has_older and len(found) < limit:
+        matches = await _find_latest(scanner, where, limit, before)
+        has_older = len(matches) == limit or sum(map(_size_bytes, matches)) >= QUERY_BYTES_MAX
+        if has_older and len(matches) < limit:
             scanner.add_warning("the result is too large, so older log records are omitted")
     else:
-        found = []
+        matches = []
         size = 0
         async with aclosing(scanner.records(where, after, with_data=True)) as records:
             async for record in records:
-                found.append(record)
+                matches.append(record)
                 size += _size_bytes(record)
-                if len(found) == limit or size >= QUERY_BYTES_MAX:
+                if len(matches) == limit or size >= QUERY_BYTES_MAX:
                     position = record.position
                     break
     converted = []
-    for record in sorted(found, key=lambda record: (record.time_ns, record.position)):
+    for record in sorted(matches, key=lambda record: (record.time_ns, record.position)):
         converted.append(_to_log_record_proto(record))
         await scanner.pacer.record_work(30 + _size_bytes(record) // 4)
     return FoundLogs(converted, position, has_older)
@@ -60,7 +60,7 @@ async def search_logs(
 
 async def _find_latest(scanner: BatchScanner, where: Filter, limit: int, before: int | None) -> list[Record]:
     """Returns the matches with the latest times, up to `limit` and about QUERY_BYTES_MAX, in any order."""
-    end = None
+    end = None  # The time and position that all matches must precede.
     # If retention has deleted the record at `before`, only the order of arrival is known.
     end_ns = None if before is None else scanner.time_at(before)
     if before is not None and end_ns is not None:
@@ -69,6 +69,7 @@ async def _find_latest(scanner: BatchScanner, where: Filter, limit: int, before:
         where = replace(where, end_ns=min(where.end_ns, end_ns))
         end = (end_ns, before)
         before = None
+    # A min-heap of (time, position, record), so that latest[0] is the oldest match.
     latest: list[tuple[int, int, Record]] = []
     size = 0
     async with aclosing(scanner.records(where, None, before, with_data=True)) as records:
@@ -77,10 +78,14 @@ async def _find_latest(scanner: BatchScanner, where: Filter, limit: int, before:
                 continue
             heapq.heappush(latest, (record.time_ns, record.position, record))
             size += _size_bytes(record)
-            while len(latest) > limit or size - _size_bytes(latest[0][2]) >= QUERY_BYTES_MAX:
-                size -= _size_bytes(heapq.heappop(latest)[2])
+            while True:
+                oldest_ns, _, oldest = latest[0]
+                if len(latest) <= limit and size - _size_bytes(oldest) < QUERY_BYTES_MAX:
+                    break
+                heapq.heappop(latest)
+                size -= _size_bytes(oldest)
             if len(latest) == limit or size >= QUERY_BYTES_MAX:
-                scanner.oldest_ns = latest[0][0] + 1  # The remaining records arrived earlier, so they lose a tie.
+                scanner.oldest_ns = oldest_ns + 1  # The remaining records arrived earlier, so they lose a tie.
     return [record for _, _, record in latest]
 
 

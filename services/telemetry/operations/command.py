@@ -71,7 +71,9 @@ def run(action: str, **arguments: Any) -> int:
     """Runs an `orrery telemetry` subcommand and returns the exit status. Raises OperatorError."""
     if action == "dropped":
         return _list_dropped(**arguments)
-    return (rule_commands.run if action in rule_commands.ACTIONS else _run_search)(action, **arguments)
+    if action in rule_commands.ACTIONS:
+        return rule_commands.run(action, **arguments)
+    return _run_search(action, **arguments)
 
 
 def _request(data_dir: str, target: str) -> Any:
@@ -88,15 +90,20 @@ def _list_dropped(data_dir: str, *, json: bool) -> int:
     if json:
         print(dumps([entry | {"count": int(entry["count"])} for entry in entries]))
     elif entries:
-        rows = [
-            {name: entry[name] for name in ("kind", "reason", "count")}
-            | {"last": _format_time(entry["last_time_ns"]), "message": escape_unprintable(entry["last_message"])}
-            for entry in entries
-        ]
-        print_rows(rows, as_json=False)
+        print_rows([_dropped_row(entry) for entry in entries], as_json=False)
     else:
         print("no data has been dropped since the members started")
     return 0
+
+
+def _dropped_row(entry: Row) -> dict[str, object]:
+    return {
+        "kind": entry["kind"],
+        "reason": entry["reason"],
+        "count": entry["count"],
+        "last": _format_time(entry["last_time_ns"]),
+        "message": escape_unprintable(entry["last_message"]),
+    }
 
 
 def _run_search(action: str, data_dir: str, since: int | None, *, follow: bool, json: bool, **filters: Any) -> int:
@@ -123,7 +130,8 @@ def _search(request: Callable[[str], Any], action: str, query: Row, *, follow: b
     """Yields trace or log search results, oldest first. With `follow`, polls for more and retries on errors."""
     response = request(f"{action}?{urlencode(query, doseq=True)}")
     while True:
-        yield from reversed(response[action]) if action == "traces" else response[action]
+        rows = response[action]
+        yield from reversed(rows) if action == "traces" else rows
         if not follow:
             return
         query = {**query, "after": response["cursor"], "wait_ms": FOLLOW_WAIT_MS, "limit": FOLLOW_LIMIT}
@@ -160,7 +168,8 @@ def format_summary(trace: Row) -> str:
 def format_log(record: Row) -> str:
     """Formats a log record as one line of text, without escaping control characters."""
     fields = [f"{key}={value}" for key, value in sorted(record["attributes"].items())]
-    fields += [f"trace={record['trace_id']}"] if record["trace_id"] else []
+    if record["trace_id"]:
+        fields.append(f"trace={record['trace_id']}")
     head = f"{_format_time(record['time_ns'])}  {record['severity'].upper() or '-':<5}"
     return "  ".join([head, f"{record['service']}: {record['body']}", *fields])
 
@@ -171,6 +180,7 @@ def _find_parent_spans(spans: list[Row]) -> Iterator[int | None]:
     A server span that shares its ID with a client span is the child of that span. Of several spans with the ID of a
     parent, the one in the child's service is preferred, and then the server span.
     """
+    # Server spans are sorted last, so that they replace other spans with the same key in the maps.
     ordered = sorted(enumerate(spans), key=lambda item: item[1]["kind"] == "server")
     by_id = {span["span_id"]: position for position, span in ordered}
     by_service = {(span["span_id"], span["service"]): position for position, span in ordered}
@@ -179,7 +189,9 @@ def _find_parent_spans(spans: list[Row]) -> Iterator[int | None]:
         if span["kind"] == "server" and span["span_id"] in clients:
             yield clients[span["span_id"]]
         else:
-            yield by_service.get((span["parent_span_id"], span["service"]), by_id.get(span["parent_span_id"]))
+            parent_id = span["parent_span_id"]
+            in_any_service = by_id.get(parent_id)
+            yield by_service.get((parent_id, span["service"]), in_any_service)
 
 
 def format_trace(trace: Row) -> Iterator[str]:
@@ -190,7 +202,8 @@ def format_trace(trace: Row) -> Iterator[str]:
         children.setdefault(parent, []).append(position)
     unprinted = set(range(len(spans)))
     # Spans whose parents form a cycle are not reachable from a root, so all spans follow as further roots.
-    pending = [(position, 0) for position in reversed([*children.get(None, []), *range(len(spans))])]
+    roots = [*children.get(None, []), *range(len(spans))]
+    pending = [(position, 0) for position in reversed(roots)]
     while pending:
         position, depth = pending.pop()
         if position in unprinted:
@@ -198,7 +211,8 @@ def format_trace(trace: Row) -> Iterator[str]:
             pending += [(child, depth + 1) for child in reversed(children.get(position, []))]
             span = spans[position]
             offset = _format_duration(int(span["start_ns"]) - int(spans[0]["start_ns"]))
-            name = f"{'  ' * min(depth, INDENT_LEVELS_MAX)}{span['service']}: {span['name']}"
+            indent = "  " * min(depth, INDENT_LEVELS_MAX)
+            name = f"{indent}{span['service']}: {span['name']}"
             error = f"  ERROR {span['status_message']}".rstrip() if span["status"] == "error" else ""
             yield f"{offset} {_format_duration(span['duration_ns'])}  {name}{error}"
     yield from map(format_log, trace["logs"])

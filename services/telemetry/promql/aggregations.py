@@ -30,6 +30,7 @@ _REDUCTIONS: dict[str, Callable[[Segments], Floats]] = {
 }
 AGGREGATIONS = frozenset({*_REDUCTIONS, "quantile", "topk", "bottomk", "limitk", "limit_ratio", "count_values"})
 _SIGNS = {"topk": -1.0, "bottomk": 1.0, "limitk": 0.0}
+"""The factor that makes the preferred values the smallest. With 0, finite values tie, so their labels decide."""
 
 
 async def aggregate(
@@ -41,13 +42,13 @@ async def aggregate(
     if operator not in ("sum", "avg", "count", "group", "limitk"):
         await remove_histograms(execution, table, operator)
     groups: dict[Labels, int] = {}
-    numbers = await assign_groups(execution, table.labels, group_key(grouping), groups)
+    row_groups = await assign_groups(execution, table.labels, group_key(grouping), groups)
     if parameter is not None and operator != "quantile":
-        return await _select_top_or_bottom_k(execution, table, numbers, parameter, _SIGNS[operator])
+        return await _select_top_or_bottom_k(execution, table, row_groups, parameter, _SIGNS[operator])
     if parameter is not None:
         warn_if_quantile_out_of_range(execution, parameter)
     result = execution.allocate_table(list(groups), table.values.shape[1])
-    for part in group_samples(table, numbers, numbers.argsort(kind="stable")):
+    for part in group_samples(table, row_groups, row_groups.argsort(kind="stable")):
         await execution.yield_if_due()
         if parameter is None:
             part.store(result, _REDUCTIONS[operator](part.segments))
@@ -59,7 +60,7 @@ async def aggregate(
 
 
 async def _select_top_or_bottom_k(
-    execution: QueryExecution, table: Table, numbers: Integers, limits: Floats, sign: float
+    execution: QueryExecution, table: Table, row_groups: Integers, limits: Floats, sign: float
 ) -> Table:
     """Implements `bottomk` (`sign` 1) and `topk` (`sign` -1) for each group and step. NaN ranks last."""
     if np.isnan(limits).any():
@@ -68,20 +69,23 @@ async def _select_top_or_bottom_k(
         raise QueryError("execution", f"Scalar value {float(limits.max())} overflows int64")
     # Ties are decided by labels, so that the result does not depend on the order in which the store returns series.
     order = np.array(await execution.sort_order(table.labels), np.int64)
-    order = order[numbers[order].argsort(kind="stable")]
-    for part in group_samples(table, numbers, order):
+    order = order[row_groups[order].argsort(kind="stable")]
+    for part in group_samples(table, row_groups, order):
         await execution.yield_if_due()
         segments = part.segments.with_values(part.segments.values * sign)
         ranks = np.arange(len(segments.values)) - segments.starts.repeat(segments.counts)
-        dropped = segments.argsort()[ranks + 1 > segments.broadcast_to_elements(limits[part.steps])]
-        table.present[part.sample_rows()[dropped], part.steps.repeat(segments.counts)[dropped]] = False
-    kept = np.zeros(len(order), np.bool_)
+        is_beyond_limit = ranks + 1 > segments.broadcast_to_elements(limits[part.steps])
+        dropped = segments.argsort()[is_beyond_limit]
+        sample_steps = part.steps.repeat(segments.counts)
+        table.present[part.sample_rows()[dropped], sample_steps[dropped]] = False
+    has_samples = np.zeros(len(order), np.bool_)
     for rows in row_slices(*table.present.shape):
         await execution.yield_if_due()
-        kept[rows] = table.present[rows].any(axis=1)
-    order = order[kept[order]]
+        has_samples[rows] = table.present[rows].any(axis=1)
+    order = order[has_samples[order]]
     if table.values.shape[1] == 1:
-        order = order[np.lexsort((table.values[order, 0] * sign, numbers[order]))]
+        # An instant query returns the series of each group in the order of their ranks.
+        order = order[np.lexsort((table.values[order, 0] * sign, row_groups[order]))]
     return await take_rows(execution, table, order)
 
 
@@ -89,9 +93,12 @@ async def _select_ratio(execution: QueryExecution, table: Table, ratios: Floats)
     """Implements `limit_ratio`: keeps the series with the lowest label hashes, or highest for a negative ratio."""
     if np.isnan(ratios).any():
         raise QueryError("execution", "Ratio value is NaN")
-    for ratio in ratios[np.abs(ratios) > 1][:1].tolist():
+    out_of_range = ratios[np.abs(ratios) > 1]
+    if len(out_of_range):
+        ratio = float(out_of_range[0])
         capped = 1 if ratio > 0 else -1
         execution.add_warning(f"ratio value should be between -1 and 1, got {format_value(ratio)}, capping to {capped}")
+    # The upper 53 bits of the hash, which a float holds exactly, give each series a position in [0, 1).
     hashes = await execution.map(lambda labels: xxhash.xxh64_intdigest(msgspec.json.encode(labels)) >> 11, table.labels)
     positions = np.array(hashes, np.float64)[:, None] / 2**53
     for rows in row_slices(*table.present.shape):
@@ -106,36 +113,42 @@ async def count_values(execution: QueryExecution, table: Table, grouping: Groupi
     await remove_histograms(execution, table, "count_values")
     key = group_key(grouping)
     groups: dict[Labels, int] = {}
-    numbers = await assign_groups(execution, table.labels, lambda labels: with_label(key(labels), name, ""), groups)
+    row_groups = await assign_groups(execution, table.labels, lambda labels: with_label(key(labels), name, ""), groups)
     group_labels = list(groups)
     steps = table.values.shape[1]
     result_labels: list[Labels] = []
-    known: dict[tuple[int, str], int] = {}
+    result_rows: dict[tuple[int, str], int] = {}
 
     def result_row(group_and_value: tuple[int, float]) -> int:
-        group = group_and_value[0]
-        text = format_value(group_and_value[1])
-        if (group, text) not in known:
+        group, value = group_and_value
+        text = format_value(value)
+        if (group, text) not in result_rows:
             execution.reserve_cells(SAMPLES_PER_LABEL_SET)
-            known[group, text] = len(result_labels)
+            result_rows[group, text] = len(result_labels)
             result_labels.append(with_label(group_labels[group], name, text))
-        return known[group, text]
+        return result_rows[group, text]
 
     # The first pass replaces each value with the number of its result row, and the second pass counts the numbers.
     for rows in row_slices(*table.values.shape):
         await execution.yield_if_due()
         present = table.present[rows]
-        bits, value_numbers = np.unique(table.values[rows][present].view(np.int64), return_inverse=True)
-        pairs, pair_numbers = np.unique(
-            numbers[rows].repeat(present.sum(axis=1)) * len(bits) + value_numbers, return_inverse=True
-        )
-        distinct = zip((pairs // len(bits)).tolist(), bits.view(np.float64)[pairs % len(bits)].tolist(), strict=True)
-        table.values[rows][present] = np.array(await execution.map(result_row, list(distinct)))[pair_numbers]
+        sample_bits = table.values[rows][present].view(np.int64)
+        sample_groups = row_groups[rows].repeat(present.sum(axis=1))
+        distinct_bits, value_numbers = np.unique(sample_bits, return_inverse=True)
+        # A pair of a group and a value is encoded as one integer, so that `np.unique` finds the distinct pairs.
+        value_count = len(distinct_bits)
+        pairs, pair_numbers = np.unique(sample_groups * value_count + value_numbers, return_inverse=True)
+        pair_groups = (pairs // value_count).tolist()
+        pair_values = distinct_bits.view(np.float64)[pairs % value_count].tolist()
+        pair_rows = await execution.map(result_row, list(zip(pair_groups, pair_values, strict=True)))
+        table.values[rows][present] = np.array(pair_rows)[pair_numbers]
     result = execution.allocate_table(result_labels, steps)
     for rows in row_slices(*table.values.shape):
         await execution.yield_if_due()
         present = table.present[rows]
-        cells = table.values[rows][present].astype(np.int64), present.nonzero()[1]
+        sample_result_rows = table.values[rows][present].astype(np.int64)
+        _, sample_steps = present.nonzero()
+        cells = (sample_result_rows, sample_steps)
         np.add.at(result.values, cells, 1.0)
         result.present[cells] = True
     return result

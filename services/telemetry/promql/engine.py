@@ -10,7 +10,7 @@ from runtime.runtime import Clock
 from services.telemetry.histogram import Histogram, is_reference
 from services.telemetry.promql.errors import QueryError
 from services.telemetry.promql.evaluator import Evaluator, QueryTimeRange
-from services.telemetry.promql.execution import Integers, QueryExecution, too_many_samples_error
+from services.telemetry.promql.execution import Integers, QueryExecution, Table, too_many_samples_error
 from services.telemetry.promql.limits import DEFAULT_LIMITS, LOOKBACK_MS, TIME_MS_MAX, QueryLimits
 from services.telemetry.promql.parser import parse
 from services.telemetry.promql.results import Matrix, QueryResult, Sample, Scalar, Series, String, Vector
@@ -31,6 +31,7 @@ class Engine:
         self._clock = clock
         self._slots = asyncio.Semaphore(limits.concurrent_max)
         self._admitted = 0
+        """The number of queries that are running or waiting for a slot."""
 
     async def instant(
         self, query: str | Expression, time_ms: int, *, timeout_s: float | None = None, lookback_ms: int = LOOKBACK_MS
@@ -44,18 +45,14 @@ class Engine:
             if isinstance(node, StringLiteral):
                 value = String(time_ms, node.value.encode(errors="surrogateescape").decode(errors="replace"))
             elif isinstance(node, RangeSelector | Subquery):
-                value = await _sorted_matrix(execution, await evaluator.matrix(node, time_ms))
+                series = await evaluator.matrix(node, time_ms)
+                value = await _sorted_matrix(execution, series)
             elif node.type == "scalar":
-                value = Scalar(time_ms, float((await evaluator.scalar(node, times_ms))[0]))
+                step_values = await evaluator.scalar(node, times_ms)
+                value = Scalar(time_ms, float(step_values[0]))
             else:
                 table = await evaluator.vector(node, times_ms)
-                values: list[float | Histogram] = table.values[:, 0].tolist()
-                (rows_with_histograms,) = (table.present[:, 0] & is_reference(table.values[:, 0])).nonzero()
-                histograms = execution.histograms_at(table.values[rows_with_histograms, 0])
-                for row, histogram in zip(rows_with_histograms.tolist(), histograms, strict=True):
-                    values[row] = histogram
-                rows = np.flatnonzero(table.present).tolist()
-                value = Vector(time_ms, await execution.map(lambda row: Sample(table.labels[row], values[row]), rows))
+                value = Vector(time_ms, await _instant_samples(execution, table))
             return QueryResult(value, execution.warnings, execution.infos)
 
     async def range(
@@ -129,21 +126,41 @@ def _check_evaluation_time(time_ms: int) -> None:
         raise QueryError("bad_data", "evaluation time is out of range")
 
 
+async def _instant_samples(execution: QueryExecution, table: Table) -> list[Sample]:
+    """Returns the samples of a table with one step, with each reference replaced by its histogram."""
+    column = table.values[:, 0]
+    values: list[float | Histogram] = column.tolist()
+    rows_with_histograms = np.flatnonzero(table.present[:, 0] & is_reference(column))
+    histograms = execution.histograms_at(column[rows_with_histograms])
+    for row, histogram in zip(rows_with_histograms.tolist(), histograms, strict=True):
+        values[row] = histogram
+    rows = np.flatnonzero(table.present).tolist()
+    return await execution.map(lambda row: Sample(table.labels[row], values[row]), rows)
+
+
 async def _sorted_matrix(execution: QueryExecution, series: list[Series]) -> Matrix:
-    """Sorts series by their labels, and separates their histogram samples from their floats.
+    """Sorts series by their labels, and separates their histogram samples from their floats. Raises QueryError."""
+    if execution.histograms:
+        await _separate_histograms(execution, series)
+    order = await execution.sort_order([item.labels for item in series])
+    return Matrix([series[index] for index in order])
+
+
+async def _separate_histograms(execution: QueryExecution, series: list[Series]) -> None:
+    """Replaces each series that refers to histograms with one that lists them apart from its floats.
 
     Raises QueryError above the sample limit. Steps share a histogram in memory, but the response repeats it for each.
     """
     samples = 0
-    for index, (labels, times_ms, values, _) in enumerate(series if execution.histograms else ()):
+    for index, (labels, times_ms, values, _) in enumerate(series):
         await execution.yield_if_due()
         mask = is_reference(values)
         histograms = execution.histograms_at(values[mask])
-        samples += len(values) - len(histograms) + sum([histogram.size_bytes for histogram in histograms]) // 8
+        float_count = len(values) - len(histograms)
+        histogram_bytes = sum([histogram.size_bytes for histogram in histograms])
+        samples += float_count + histogram_bytes // 8
         if samples > execution.limits.samples_max:
             raise too_many_samples_error()
         if histograms:
             pairs = zip(times_ms[mask].tolist(), histograms, strict=True)
             series[index] = Series(labels, times_ms[~mask], values[~mask], [*pairs])
-    order = await execution.sort_order([item.labels for item in series])
-    return Matrix([series[index] for index in order])

@@ -94,19 +94,17 @@ class Evaluator:
             case NumberLiteral():
                 return np.full(len(times_ms), node.value)
             case Binary():
-                return apply_binary_operator(
-                    node.operator, await self.scalar(node.left, times_ms), await self.scalar(node.right, times_ms)
-                )
+                left = await self.scalar(node.left, times_ms)
+                right = await self.scalar(node.right, times_ms)
+                return apply_binary_operator(node.operator, left, right)
             case Call(function="time"):
                 return times_ms / 1e3
             case Call(function="pi"):
                 return np.full(len(times_ms), np.pi)
             case Call(function="start" | "end" | "step" | "range"):
                 start_ms, end_ms, step_ms, _ = self._span
-                value_ms = {"start": start_ms, "end": end_ms, "step": step_ms, "range": end_ms - start_ms}[
-                    node.function
-                ]
-                return np.full(len(times_ms), value_ms / 1e3)
+                values_ms = {"start": start_ms, "end": end_ms, "step": step_ms, "range": end_ms - start_ms}
+                return np.full(len(times_ms), values_ms[node.function] / 1e3)
             case Call(function="min_of" | "max_of"):
                 first, second = [await self.scalar(argument, times_ms) for argument in node.arguments]
                 return np.minimum(first, second) if node.function == "min_of" else np.maximum(first, second)
@@ -172,9 +170,13 @@ class Evaluator:
             left = await self.vector(node.left, times_ms)
             right = await self.vector(node.right, times_ms)
             return await combine_vectors(self._execution, node, left, right)
-        vector, scalar = (node.right, node.left) if node.left.type == "scalar" else (node.left, node.right)
-        table = await self.vector(vector, times_ms)
-        return await combine_with_scalar(self._execution, node, table, await self.scalar(scalar, times_ms))
+        if node.left.type == "scalar":
+            scalar_node, vector_node = node.left, node.right
+        else:
+            vector_node, scalar_node = node.left, node.right
+        table = await self.vector(vector_node, times_ms)
+        scalar = await self.scalar(scalar_node, times_ms)
+        return await combine_with_scalar(self._execution, node, table, scalar)
 
     async def _evaluate_aggregation(self, node: Aggregation, times_ms: Integers) -> Table:
         table = await self.vector(node.operand, times_ms)
@@ -190,18 +192,19 @@ class Evaluator:
         operand = next((argument for argument in node.arguments if argument.type in ("vector", "matrix")), None)
         if operand is None:
             # This is `vector(s)`, or a date function whose argument defaults to `vector(time())`.
-            table = self._single_series_table((), scalars[0] if scalars else times_ms / 1e3)
-            return table if name == "vector" else await self._evaluate_elementwise(name, table, [])
+            values = scalars[0] if scalars else times_ms / 1e3
+            table = self._single_series_table((), values)
+            if name == "vector":
+                return table
+            return await self._evaluate_elementwise(name, table, [])
         if name == "timestamp" and isinstance(operand, VectorSelector):
             return await self._apply_over_windows(operand, "ts_of_last_over_time", times_ms)
         if not isinstance(operand, RangeSelector | Subquery):
-            return await self._call_vector_function(
-                node, operand, await self.vector(operand, times_ms), scalars, times_ms
-            )
+            table = await self.vector(operand, times_ms)
+            return await self._call_vector_function(node, operand, table, scalars, times_ms)
         if name == "absent_over_time":
-            return await self._evaluate_absent(
-                operand, await self._apply_over_windows(operand, "last_over_time", times_ms)
-            )
+            table = await self._apply_over_windows(operand, "last_over_time", times_ms)
+            return await self._evaluate_absent(operand, table)
         if name == "quantile_over_time":
             warn_if_quantile_out_of_range(execution, scalars[0])
         return await self._apply_over_windows(operand, name, times_ms, *scalars)
@@ -250,13 +253,15 @@ class Evaluator:
             self._execution.add_warning(
                 "sort is ineffective for range queries since results are always ordered by labels"
             )
-        if not name.startswith("sort_by_label"):
+        is_by_label = name.startswith("sort_by_label")
+        if not is_by_label:
             await remove_histograms(self._execution, table)
         if table.values.shape[1] != 1:
             return table
         sign = -1 if name.endswith("_desc") else 1
-        if name.startswith("sort_by_label"):
-            order = np.array(await natural_sort_order(self._execution, table, label_names), np.int64)[::sign]
+        if is_by_label:
+            ascending = await natural_sort_order(self._execution, table, label_names)
+            order = np.array(ascending, np.int64)[::sign]
         else:
             order = (table.values[:, 0] * sign).argsort(kind="stable")
         return await take_rows(self._execution, table, order)
@@ -265,7 +270,8 @@ class Evaluator:
         for rows in row_slices(*table.values.shape):
             await self._execution.yield_if_due()
             if name == "clamp":
-                table.present[rows] &= ~(scalars[1] < scalars[0])
+                minimum, maximum = scalars
+                table.present[rows] &= ~(maximum < minimum)
             if name == "timestamp":
                 table.values[rows] = scalars[0]
             else:
@@ -292,26 +298,28 @@ class Evaluator:
         ends_ms = self._window_ends(node, times_ms)
         range_ms = self._range_ms(node)
         function = WINDOW_FUNCTIONS[name]
+        takes_only_floats = name not in ANY_SAMPLE_FUNCTIONS and name not in HISTOGRAM_FUNCTIONS
         parts = list[Table]()
 
         async def consume(block: SeriesBlock) -> None:
             first_histogram = execution.next_histogram
-            count = len(parts)
+            earlier_parts = len(parts)
             if isinstance(node, VectorSelector) and is_reference(block.values).any():
                 block = _last_samples(block, ends_ms, range_ms)
             if not isinstance(node, Subquery):
                 block = await self._load_histograms(block)
-            if execution.histograms and name not in ANY_SAMPLE_FUNCTIONS and name not in HISTOGRAM_FUNCTIONS:
+            if execution.histograms and takes_only_floats:
                 block = self._without_histograms(block)
             if len(block.values):
                 await apply(block)
-            await execution.release_histograms(first_histogram, *parts[count:])
+            await execution.release_histograms(first_histogram, *parts[earlier_parts:])
 
         async def apply(block: SeriesBlock) -> None:
             starts, stops = find_windows(block, ends_ms, range_ms)
             present = stops - starts >= function.samples_min
             if isinstance(node, VectorSelector):
-                present &= block.values.view(np.int64)[stops - 1] != STALE_BITS
+                last_sample_bits = block.values.view(np.int64)[stops - 1]
+                present &= last_sample_bits != STALE_BITS
             rows = np.flatnonzero(present.any(axis=1))
             if not len(rows):
                 return
@@ -346,9 +354,12 @@ class Evaluator:
         numbers = []
         for number in stored[order].tolist():
             await execution.yield_if_due()
-            if (histogram := self._source.read_histogram(number)) is not None:
+            histogram = self._source.read_histogram(number)
+            if histogram is None:
+                numbers.append(-1)  # The histogram has expired.
+            else:
                 execution.count_read_samples(histogram.size_bytes // 8)
-            numbers.append(-1 if histogram is None else execution.hold_histogram(histogram))
+                numbers.append(execution.hold_histogram(histogram))
         values = block.values.copy()
         is_expired = np.zeros(len(block.values), np.bool_)
         values[positions[order]] = to_references(numbers)
@@ -357,8 +368,9 @@ class Evaluator:
 
     def _without_histograms(self, block: SeriesBlock) -> SeriesBlock:
         floats = _remove_samples(block, is_reference(block.values))
-        counts = np.diff(floats.offsets)
-        if ((counts > 0) & (counts < np.diff(block.offsets))).any():
+        float_counts = np.diff(floats.offsets)
+        is_mixed = (float_counts > 0) & (float_counts < np.diff(block.offsets))
+        if is_mixed.any():
             self._execution.add_info_annotation("ignored histograms in a range containing both floats and histograms")
         return floats
 
@@ -390,6 +402,7 @@ class Evaluator:
     async def _read_subquery(
         self, node: Subquery, start_ms: int, end_ms: int, rows_max: int, consume: _Consumer
     ) -> None:
+        # A subquery is evaluated at the multiples of its step, from the start rounded up to the end rounded down.
         first = -(-start_ms // node.step_ms)
         last = end_ms // node.step_ms
         if last - first >= self._execution.limits.subquery_steps_max:
@@ -411,19 +424,23 @@ def _slice_block(block: SeriesBlock, rows: slice, keeps_stale: bool) -> SeriesBl
     samples = slice(block.offsets[rows.start], block.offsets[rows.stop])
     offsets = block.offsets[rows.start : rows.stop + 1] - samples.start
     part = SeriesBlock(block.labels[rows], offsets, block.times_ms[samples], block.values[samples])
-    return part if keeps_stale else _remove_samples(part, part.values.view(np.int64) == STALE_BITS)
+    if keeps_stale:
+        return part
+    return _remove_samples(part, part.values.view(np.int64) == STALE_BITS)
 
 
 def _last_samples(block: SeriesBlock, ends_ms: Integers, range_ms: int) -> SeriesBlock:
     """Returns the samples that are the last of a window. An instant vector selector needs no others."""
     starts, stops = find_windows(block, ends_ms, range_ms)
     is_unused = np.ones(len(block.values), np.bool_)
-    is_unused[stops[stops > starts] - 1] = False
+    last_indexes = stops[stops > starts] - 1
+    is_unused[last_indexes] = False
     return _remove_samples(block, is_unused)
 
 
 def _remove_samples(block: SeriesBlock, mask: Mask) -> SeriesBlock:
     if not mask.any():
         return block
-    offsets = block.offsets - np.flatnonzero(mask).searchsorted(block.offsets)
+    removed_before = np.flatnonzero(mask).searchsorted(block.offsets)
+    offsets = block.offsets - removed_before
     return SeriesBlock(block.labels, offsets, block.times_ms[~mask], block.values[~mask])

@@ -103,9 +103,13 @@ class QueryExecution:
         self.histograms: dict[int, Histogram] = {}
         """The histograms to which the query's values refer, by ascending number."""
         self.next_histogram = 0
+        """The number that the next held histogram gets."""
         self._histogram_samples = 0
+        """The size of `histograms`, in samples of 8 bytes."""
         self._retained = 0
+        """The memory, in samples, that is reserved until its range of steps ends."""
         self._range = RangeUsage(can_split=False, earlier=0)
+        """The usage of the innermost range of steps that is being evaluated."""
         self._now_s = clock.monotonic_s
         self._deadline_s = deadline_s
         self._yield_at_s = self._now_s()
@@ -134,13 +138,14 @@ class QueryExecution:
             used = self._held_samples() + cells - usage.earlier
             if used > cells_max:
                 raise TooManySteps
-            usage.has_room &= 4 * used <= cells_max
+            if 4 * used > cells_max:
+                usage.has_room = False
         self.reserve_samples(cells)
 
     def reserve_until_range_ends(self, samples: int) -> None:
         """Accounts for memory that can outlive the table for which it was allocated, such as computed labels."""
         self._retained += samples
-        self.reserve_samples(0)
+        self.reserve_samples(0)  # Checks the limit.
 
     def count_read_samples(self, samples: int) -> None:
         self._range.read += samples
@@ -151,7 +156,7 @@ class QueryExecution:
         outer = self._range
         samples = self.samples
         retained = self._retained
-        usage = RangeUsage(steps > 1, self._held_samples())
+        usage = RangeUsage(can_split=steps > 1, earlier=self._held_samples())
         self._range = usage
         try:
             yield usage
@@ -166,15 +171,17 @@ class QueryExecution:
 
     def hold_histogram(self, histogram: Histogram) -> int:
         """Keeps a histogram until it is released, and returns its number. It counts toward the sample limit."""
-        self.histograms[self.next_histogram] = histogram
+        number = self.next_histogram
+        self.histograms[number] = histogram
         self.next_histogram += 1
         self._histogram_samples += histogram.size_bytes // 8
-        self.reserve_cells(0)
-        return self.next_histogram - 1
+        self.reserve_cells(0)  # Checks the limits.
+        return number
 
     def refer_to(self, histogram: Histogram) -> float:
         """Holds a histogram, and returns the sample value that refers to it."""
-        return float(to_references([self.hold_histogram(histogram)])[0])
+        number = self.hold_histogram(histogram)
+        return float(to_references([number])[0])
 
     def histograms_at(self, references: Floats) -> list[Histogram]:
         return [*map(self.histograms.__getitem__, to_numbers(references).tolist())]
@@ -188,6 +195,7 @@ class QueryExecution:
         """Releases the histograms from `first_number` on, except those to which the tables `kept` refer."""
         if first_number == self.next_histogram:
             return
+        # The numbers are in ascending order, so those from `first_number` on are at the end.
         unused = set(takewhile(first_number.__le__, reversed(self.histograms)))
         for table in kept:
             for rows in row_slices(*table.values.shape):

@@ -49,17 +49,18 @@ async def histogram_quantile(execution: QueryExecution, table: Table, quantiles:
         first = buckets.starts
         last = buckets.starts + buckets.counts - 1
         rank = quantiles[steps] * counts[last]
-        found = np.minimum(first + buckets.count_true(~(counts >= buckets.broadcast_to_elements(rank))), last)
-        lower = np.where(found > first, bounds[found - 1], 0.0)
-        below = np.where(found > first, counts[found - 1], 0.0)
+        buckets_below_rank = buckets.count_true(~(counts >= buckets.broadcast_to_elements(rank)))
+        bucket = np.minimum(first + buckets_below_rank, last)
+        lower_bound = np.where(bucket > first, bounds[bucket - 1], 0.0)
+        count_below = np.where(bucket > first, counts[bucket - 1], 0.0)
+        share = (rank - count_below) / (counts[bucket] - count_below)
+        interpolated = lower_bound + (bounds[bucket] - lower_bound) * share
+
+        is_undefined = (bounds[last] != np.inf) | (first == last) | (counts[last] == 0)
+        has_no_upper_bound = bucket == last
+        has_no_lower_bound = (bucket == first) & (bounds[first] <= 0)
         results = np.select(
-            [
-                (bounds[last] != np.inf) | (first == last) | (counts[last] == 0),
-                found == last,
-                (found == first) & (bounds[first] <= 0),
-            ],
-            [np.nan, lower, bounds[first]],
-            lower + (bounds[found] - lower) * ((rank - below) / (counts[found] - below)),
+            [is_undefined, has_no_upper_bound, has_no_lower_bound], [np.nan, lower_bound, bounds[first]], interpolated
         )
         return replace_out_of_range_quantiles(quantiles[steps], results)
 
@@ -69,7 +70,8 @@ async def histogram_quantile(execution: QueryExecution, table: Table, quantiles:
 async def histogram_quantiles(execution: QueryExecution, table: Table, name: str, quantiles: list[Floats]) -> Table:
     """Estimates several quantiles of each histogram, and stores each result's quantile in its label `name`."""
     check_label_name(name, "invalid label name {}")
-    if any(await execution.map(lambda labels: label_value(labels, name), table.labels)):
+    existing_values = await execution.map(lambda labels: label_value(labels, name), table.labels)
+    if any(existing_values):
         raise QueryError("execution", f"label {quote(name)} already exists in the input of histogram_quantiles()")
     parts = []
     for quantile in quantiles:
@@ -78,9 +80,12 @@ async def histogram_quantiles(execution: QueryExecution, table: Table, name: str
                 "execution", "quantiles that change between steps are not supported in histogram_quantiles()"
             )
         text = format_value(float(quantile[0]))
-        label = partial(with_label, name=name, value=f"{text}.0" if text.lstrip("-").isdigit() else text)
-        parts.append(await relabel(execution, await histogram_quantile(execution, table, quantile), label))
-    return await merge_equal_rows(execution, await concatenate(execution, parts, table.values.shape[1]))
+        if text.lstrip("-").isdigit():
+            text += ".0"
+        part = await histogram_quantile(execution, table, quantile)
+        parts.append(await relabel(execution, part, partial(with_label, name=name, value=text)))
+    results = await concatenate(execution, parts, table.values.shape[1])
+    return await merge_equal_rows(execution, results)
 
 
 async def histogram_fraction(execution: QueryExecution, table: Table, lower: Floats, upper: Floats) -> Table:
@@ -92,12 +97,17 @@ async def histogram_fraction(execution: QueryExecution, table: Table, lower: Flo
         last = buckets.starts + buckets.counts - 1
 
         def rank(limit: Floats) -> Floats:
-            found = np.minimum(first + buckets.count_true(bounds <= buckets.broadcast_to_elements(limit)), last)
-            start = np.where(found > first, bounds[found - 1], np.where(bounds[first] > 0, 0.0, -np.inf))
-            below = np.where(found > first, counts[found - 1], 0.0)
-            inside = below + (counts[found] - below) * (limit - start) / (bounds[found] - start)
-            cases = [limit == np.inf, start >= limit, start == -np.inf]
-            ranks: Floats = np.minimum(np.select(cases, [counts[last], below, counts[found]], inside), counts[last])
+            """Estimates the number of observations up to `limit` in each histogram."""
+            buckets_below_limit = buckets.count_true(bounds <= buckets.broadcast_to_elements(limit))
+            bucket = np.minimum(first + buckets_below_limit, last)
+            first_lower_bound = np.where(bounds[first] > 0, 0.0, -np.inf)
+            lower_bound = np.where(bucket > first, bounds[bucket - 1], first_lower_bound)
+            count_below = np.where(bucket > first, counts[bucket - 1], 0.0)
+            bucket_count = counts[bucket] - count_below
+            interpolated = count_below + bucket_count * (limit - lower_bound) / (bounds[bucket] - lower_bound)
+            cases = [limit == np.inf, lower_bound >= limit, lower_bound == -np.inf]
+            estimates = np.select(cases, [counts[last], count_below, counts[bucket]], interpolated)
+            ranks: Floats = np.minimum(estimates, counts[last])
             return ranks
 
         low = lower[steps]
@@ -111,8 +121,11 @@ async def histogram_fraction(execution: QueryExecution, table: Table, lower: Flo
 @lru_cache(maxsize=256)
 def _parse_bound(text: str) -> float:
     """Returns the value of an `le` label, or NaN if the label is malformed."""
+    # Python's `float` also accepts other scripts' digits, surrounding spaces and underscores.
+    if not text.isascii() or text != text.strip() or "_" in text:
+        return math.nan
     try:
-        return float(text) if text.isascii() and text == text.strip() and "_" not in text else math.nan
+        return float(text)
     except ValueError:
         return math.nan
 
@@ -124,7 +137,7 @@ async def _evaluate_histograms(
     estimate: Callable[..., float],
     *parameters: Floats,
 ) -> Table:
-    """Applies `compute` to the classic histograms of a table, and `estimate` to the native ones. Keeps the table."""
+    """Applies `compute` to the classic histograms, and `estimate` to the native ones. `table` is not changed."""
     if not execution.histograms:
         results = await _evaluate_classic_histograms(execution, table, compute)
         return await relabel(execution, results, without_metric_name)
@@ -139,17 +152,23 @@ async def _evaluate_histograms(
         await map_histograms(execution, table, estimate, *parameters),
     ]
     results = await concatenate(execution, parts, table.values.shape[1])
+    await _remove_ambiguous_samples(execution, results)
+    return await relabel(execution, results, without_metric_name)
+
+
+async def _remove_ambiguous_samples(execution: QueryExecution, results: Table) -> None:
+    """Removes the results at each step at which a classic and a native histogram have the same labels."""
     groups: dict[Labels, int] = {}
-    numbers = await assign_groups(execution, results.labels, lambda labels: labels, groups)
-    counts = await count_group_samples(execution, results.present, numbers, len(groups))
+    row_groups = await assign_groups(execution, results.labels, lambda labels: labels, groups)
+    counts = await count_group_samples(execution, results.present, row_groups, len(groups))
     for rows in row_slices(*results.values.shape):
         await execution.yield_if_due()
-        is_ambiguous = counts[numbers[rows]] > 1
+        is_ambiguous = counts[row_groups[rows]] > 1
         results.present[rows] &= ~is_ambiguous
-        for row in np.flatnonzero(is_ambiguous.any(axis=1))[:1]:
-            name = quote(label_value(results.labels[rows.start + row], NAME_LABEL))
+        ambiguous_rows = np.flatnonzero(is_ambiguous.any(axis=1))
+        if len(ambiguous_rows):
+            name = quote(label_value(results.labels[rows.start + ambiguous_rows[0]], NAME_LABEL))
             execution.add_warning(f"vector contains a mix of classic and native histograms for metric name {name}")
-    return await relabel(execution, results, without_metric_name)
 
 
 async def _evaluate_classic_histograms(
@@ -168,17 +187,20 @@ async def _evaluate_classic_histograms(
             execution.add_warning(f'bucket label "le" is missing or has a malformed value of {quote(text)}{suffix}')
         return bound
 
+    def without_bound(labels: Labels) -> Labels:
+        return tuple([pair for pair in labels if pair[0] != "le"])
+
     bounds = np.array(await execution.map(bound_of, table.labels), np.float64)
     groups: dict[Labels, int] = {}
-    numbers = await assign_groups(
-        execution, table.labels, lambda labels: tuple([pair for pair in labels if pair[0] != "le"]), groups
-    )
-    order = np.lexsort((bounds, numbers))
+    row_groups = await assign_groups(execution, table.labels, without_bound, groups)
+    order = np.lexsort((bounds, row_groups))
+    valid_order = order[~np.isnan(bounds[order])]
     result = execution.allocate_table(list(groups), table.values.shape[1])
-    for part in group_samples(table, numbers, order[~np.isnan(bounds[order])]):
+    for part in group_samples(table, row_groups, valid_order):
         await execution.yield_if_due()
         if len(part.steps):
-            part.store(result, compute(*_merge_equal_buckets(part.segments, bounds[part.sample_rows()]), part.steps))
+            buckets, bucket_bounds = _merge_equal_buckets(part.segments, bounds[part.sample_rows()])
+            part.store(result, compute(buckets, bucket_bounds, part.steps))
     return result
 
 
@@ -188,16 +210,17 @@ def _merge_equal_buckets(buckets: Segments, bounds: Floats) -> tuple[Segments, F
     is_new[buckets.starts] = True
     if is_new.all():
         return buckets, bounds
-    return Segments(np.add.reduceat(buckets.values, np.flatnonzero(is_new)), buckets.count_true(is_new)), bounds[is_new]
+    merged_counts = np.add.reduceat(buckets.values, np.flatnonzero(is_new))
+    return Segments(merged_counts, buckets.count_true(is_new)), bounds[is_new]
 
 
 def _make_monotonic(execution: QueryExecution, buckets: Segments) -> Floats:
     """Returns cumulative bucket counts made non-decreasing, with rounding-level differences removed."""
     counts = buckets.values
     growth = np.diff(counts, prepend=0.0)
-    suspect = (growth != 0) & (growth < 2 * COUNT_TOLERANCE * np.abs(counts))
-    suspect[buckets.starts] = False
-    affected = buckets.count_true(suspect) > 0
+    is_suspect = (growth != 0) & (growth < 2 * COUNT_TOLERANCE * np.abs(counts))
+    is_suspect[buckets.starts] = False
+    affected = buckets.count_true(is_suspect) > 0
     if not affected.any():
         return counts
     fixed = counts.tolist()

@@ -29,10 +29,11 @@ def parse_duration(text: str) -> int:
     """Returns a duration such as `1h30m` in milliseconds. Raises QueryError."""
     if text == "0":
         return 0
-    found = _DURATION.fullmatch(text)
-    if not text or found is None:
+    match = _DURATION.fullmatch(text)
+    if not text or match is None:
         raise QueryError("bad_data", f"not a valid duration string: {quote(text[:64])}")
-    total_ms = sum(int(count) * unit_ms for count, unit_ms in zip(found.groups("0"), _UNITS_MS.values(), strict=True))
+    counts = match.groups(default="0")
+    total_ms = sum(int(count) * unit_ms for count, unit_ms in zip(counts, _UNITS_MS.values(), strict=True))
     if total_ms > DURATION_MS_MAX:
         raise QueryError("bad_data", "duration out of range")
     return total_ms
@@ -45,13 +46,16 @@ def unquote(literal: str) -> str:
     if delimiter == "`" or "\\" not in body:
         return body
 
-    def unescape(found: re.Match[bytes]) -> bytes:
-        octal, byte, short, long, other = found.groups()
-        if octal or byte:
-            return bytes([int(octal, 8) if octal else int(byte, 16)])
+    def unescape(match: re.Match[bytes]) -> bytes:
+        octal, hexadecimal, short_unicode, long_unicode, other = match.groups()
+        if octal:
+            return bytes([int(octal, 8)])
+        if hexadecimal:
+            return bytes([int(hexadecimal, 16)])
         if other is None:
-            code = int(short or long, 16)
-            if code > 0x10FFFF or 0xD800 <= code < 0xE000:
+            code = int(short_unicode or long_unicode, 16)
+            is_surrogate = 0xD800 <= code < 0xE000
+            if code > 0x10FFFF or is_surrogate:
                 raise parse_error("escape sequence is an invalid Unicode code point")
             return chr(code).encode()
         if other[0] not in _ESCAPED and other != delimiter.encode():
@@ -118,4 +122,5 @@ def format_shortest(value: float) -> str:
     """Formats a number like Go's `%g`, with the fewest digits that identify it."""
     if not math.isfinite(value) or value == 0 or 1e-4 <= abs(value) < 1e6:
         return format_value(value)
-    return f"{value:.{len(Decimal(repr(value)).normalize().as_tuple().digits) - 1}e}"
+    digits = Decimal(repr(value)).normalize().as_tuple().digits
+    return f"{value:.{len(digits) - 1}e}"

@@ -88,7 +88,7 @@ def scan(query: str, limits: QueryLimits) -> ScannedQuery:
     parts: list[str] = []
     in_braces = False
     in_brackets = False
-    operator: MatchOperator = "="
+    operator: MatchOperator = "="  # The operator of the latest label matcher.
     modifier = ""  # `@` or `offset`, while its value is expected.
     sign = 1  # The sign of the time after `@`.
     position = 0
@@ -113,6 +113,7 @@ def scan(query: str, limits: QueryLimits) -> ScannedQuery:
                 operator = _MATCH_OPERATORS[text]
                 text = "= "
         elif modifier and text in ("+", "-"):
+            # The sign of an offset stays in the text. That of an `@` time is stored with the time.
             nesting.add(text)
             if modifier != "@":
                 parts.append(text)
@@ -125,25 +126,34 @@ def scan(query: str, limits: QueryLimits) -> ScannedQuery:
                 text = _rewrite_time(text, sign, scanned, is_timestamp=modifier == "@")
         else:
             _check_supported(lowered, modifier, in_brackets)
-            if lowered in ("anchored", "smoothed") and "".join(parts[-2:]).rstrip().endswith(("]", "}")):
+            if lowered in ("anchored", "smoothed") and _ends_with_selector(parts):
                 raise parse_error(f"the experimental {lowered} modifier is not supported")
             nesting.add(lowered)
             in_braces = text == "{"
             if text in ("[", "]"):
                 in_brackets = text == "["
-        modifier = lowered if lowered in ("@", "offset") and not in_braces else ""
+        is_modifier = lowered in ("@", "offset") and not in_braces
+        modifier = lowered if is_modifier else ""
         sign = 1
         parts.append(text)
-    if sum(value.lower().count("\\p") for value in scanned.strings.values()) > UNICODE_CLASSES_MAX:
+    unicode_classes = sum(value.lower().count("\\p") for value in scanned.strings.values())
+    if unicode_classes > UNICODE_CLASSES_MAX:
         raise parse_error(f"too many Unicode character classes (limit: {UNICODE_CLASSES_MAX})")
     scanned.text = "".join(parts)
     return scanned
 
 
+def _ends_with_selector(parts: list[str]) -> bool:
+    """Returns whether the last token, apart from a space, closes a range or a list of matchers."""
+    return "".join(parts[-2:]).rstrip().endswith(("]", "}"))
+
+
 def _check_supported(text: str, modifier: str, in_brackets: bool) -> None:
     if modifier and text in ("inf", "nan"):
         raise parse_error("timestamp out of bounds for @ modifier" if modifier == "@" else "duration out of range")
-    if (in_brackets and text in "+-*/%^(") or (modifier == "offset" and text == "("):
+    is_range_expression = in_brackets and text in "+-*/%^("
+    is_offset_expression = modifier == "offset" and text == "("
+    if is_range_expression or is_offset_expression:
         raise parse_error("experimental duration expressions are not supported")
 
 

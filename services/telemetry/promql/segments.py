@@ -49,7 +49,8 @@ class Segments:
         means = self.sum() / self.counts
         finite = np.isfinite(means)
         if not finite.all():
-            return np.where(finite, means, self.with_values(self.values / self.counts.repeat(self.counts)).sum())
+            scaled = self.with_values(self.values / self.counts.repeat(self.counts))
+            return np.where(finite, means, scaled.sum())
         return means
 
     def deviations_from_mean(self) -> Floats:
@@ -63,20 +64,21 @@ class Segments:
 
     def argsort(self) -> Integers:
         """Returns the indexes that sort each segment in ascending order, with NaN last."""
-        return np.lexsort((self.values, np.arange(len(self.counts)).repeat(self.counts)))
+        segment_numbers = np.arange(len(self.counts)).repeat(self.counts)
+        return np.lexsort((self.values, segment_numbers))
 
     def quantile(self, quantiles: Floats) -> Floats:
         """Returns one interpolated quantile of each segment. NaN counts as the smallest value."""
-        ordered = -self.values
-        ordered = -ordered[self.with_values(ordered).argsort()]
+        # NaN always sorts last, so it ranks as the smallest value only in descending order.
+        negated = -self.values
+        descending = -negated[self.with_values(negated).argsort()]
         rank = np.nan_to_num(quantiles.clip(0, 1)) * (self.counts - 1)
         lower = rank.astype(np.int64)
         upper = np.minimum(lower + 1, self.counts - 1)
         weight = rank - lower
         last = self.starts + self.counts - 1
-        return replace_out_of_range_quantiles(
-            quantiles, ordered[last - lower] * (1 - weight) + ordered[last - upper] * weight
-        )
+        interpolated = descending[last - lower] * (1 - weight) + descending[last - upper] * weight
+        return replace_out_of_range_quantiles(quantiles, interpolated)
 
 
 STATISTICS: dict[str, Callable[[Segments], Floats]] = {
@@ -128,21 +130,27 @@ def group_samples(table: Table, numbers: Integers, order: Integers) -> Iterator[
     """Yields samples by aggregation group and step. `numbers` is each row's group; `order` sorts rows by group."""
     if not len(order):
         return
-    ordered = numbers[order]
-    offsets = np.append(np.flatnonzero(np.diff(ordered, prepend=-1)), len(order))
+    sorted_groups = numbers[order]
+    group_starts = np.flatnonzero(np.diff(sorted_groups, prepend=-1))
+    offsets = np.append(group_starts, len(order))
     steps = table.values.shape[1]
+    # Each slice has the whole groups from `first` to before `end`.
     first = 0
-    while first < len(offsets) - 1:
+    while first < len(group_starts):
         # Few rows and many steps per slice make the copy from the row-major table cheap.
-        last = max(first + 1, int(offsets.searchsorted(offsets[first] + SLICE_SAMPLES // steps, "right")) - 1)
-        rows = order[offsets[first] : offsets[last]]
-        starts = offsets[first:last] - offsets[first]
-        groups = ordered[offsets[first:last]]
+        offset_max = offsets[first] + SLICE_SAMPLES // steps
+        end = int(offsets.searchsorted(offset_max, "right")) - 1
+        end = max(first + 1, end)
+        rows = order[offsets[first] : offsets[end]]
+        starts = offsets[first:end] - offsets[first]
+        groups = sorted_groups[offsets[first:end]]
         width = max(1, SLICE_SAMPLES // len(rows))
         for step in range(0, steps, width):
-            present = table.present[rows, step : step + width].T
+            columns = slice(step, step + width)
+            present = table.present[rows, columns].T
             counts = np.add.reduceat(present, starts, axis=1, dtype=np.int64)
-            columns, members = counts.nonzero()
-            segments = Segments(table.values[rows, step : step + width].T[present], counts[columns, members])
-            yield GroupedSamples(segments, groups[members], columns + step, rows, present)
-        first = last
+            step_indexes, group_indexes = counts.nonzero()
+            values = table.values[rows, columns].T[present]
+            segments = Segments(values, counts[step_indexes, group_indexes])
+            yield GroupedSamples(segments, groups[group_indexes], step_indexes + step, rows, present)
+        first = end

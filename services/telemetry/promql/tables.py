@@ -24,7 +24,9 @@ def label_value(labels: Labels, name: str) -> str:
 def with_label(labels: Labels, name: str, value: str) -> Labels:
     """Returns the label set with one label set to `value`. An empty value removes the label."""
     others = [pair for pair in labels if pair[0] != name]
-    return tuple(sorted([*others, (name, value)]) if value else others)
+    if not value:
+        return tuple(others)
+    return tuple(sorted([*others, (name, value)]))
 
 
 def without_metric_name(labels: Labels) -> Labels:
@@ -89,7 +91,8 @@ async def concatenate(execution: QueryExecution, parts: list[Table], steps: int)
 async def take_rows(execution: QueryExecution, table: Table, order: Integers) -> Table:
     """Returns the given rows of a table in the given order."""
     steps = table.values.shape[1]
-    result = execution.allocate_table(await execution.map(table.labels.__getitem__, order.tolist()), steps)
+    labels = await execution.map(table.labels.__getitem__, order.tolist())
+    result = execution.allocate_table(labels, steps)
     for rows in row_slices(len(order), steps):
         await execution.yield_if_due()
         result.values[rows] = table.values[order[rows]]
@@ -99,11 +102,11 @@ async def take_rows(execution: QueryExecution, table: Table, order: Integers) ->
 
 async def nonempty_step_mask(execution: QueryExecution, table: Table) -> Mask:
     """Returns a mask that shows, for each evaluation step, whether any series in the table has a sample."""
-    found = np.zeros(table.present.shape[1], np.bool_)
+    has_sample = np.zeros(table.present.shape[1], np.bool_)
     for rows in row_slices(*table.present.shape):
         await execution.yield_if_due()
-        found |= table.present[rows].any(axis=0)
-    return found
+        has_sample |= table.present[rows].any(axis=0)
+    return has_sample
 
 
 async def relabel(
@@ -124,9 +127,10 @@ async def relabel(
     merged = execution.allocate_table(list(groups), steps)
     for rows in row_slices(len(numbers), steps):
         await execution.yield_if_due()
-        row, step = table.present[rows].nonzero()
-        merged.values[numbers[rows][row], step] = table.values[rows][row, step]
-        merged.present[numbers[rows][row], step] = True
+        sample_rows, sample_steps = table.present[rows].nonzero()
+        sample_groups = numbers[rows][sample_rows]
+        merged.values[sample_groups, sample_steps] = table.values[rows][sample_rows, sample_steps]
+        merged.present[sample_groups, sample_steps] = True
     return merged
 
 

@@ -43,8 +43,9 @@ def find_windows(block: SeriesBlock, ends_ms: Integers, range_ms: int) -> tuple[
     span_ms = int(block.times_ms.max()) - origin_ms
     bases = np.arange(len(block.labels)) * (span_ms + 1)
     keys = bases.repeat(np.diff(block.offsets)) + (block.times_ms - origin_ms)
-    starts = keys.searchsorted(bases[:, None] + (ends_ms - range_ms - origin_ms).clip(0, span_ms), "right")
-    return starts, keys.searchsorted(bases[:, None] + (ends_ms - origin_ms).clip(0, span_ms), "right")
+    start_keys = bases[:, None] + (ends_ms - range_ms - origin_ms).clip(0, span_ms)
+    end_keys = bases[:, None] + (ends_ms - origin_ms).clip(0, span_ms)
+    return keys.searchsorted(start_keys, "right"), keys.searchsorted(end_keys, "right")
 
 
 async def _reduce_windows(
@@ -80,7 +81,8 @@ async def _compute_window_statistic(
 
 async def _quantile(execution: QueryExecution, windows: Windows) -> Floats:
     def compute(segments: Segments, _: Integers, part: slice) -> Floats:
-        return segments.quantile(windows.parameters[0][windows.steps[part]])
+        (quantiles,) = windows.parameters
+        return segments.quantile(quantiles[windows.steps[part]])
 
     return await _reduce_windows(execution, windows.values, windows.first, windows.last - windows.first + 1, compute)
 
@@ -90,9 +92,8 @@ async def _linear_regression(execution: QueryExecution, windows: Windows, *, pre
 
     def compute(segments: Segments, indexes: Integers, part: slice) -> Floats:
         steps = windows.steps[part]
-        times = segments.with_values(
-            (windows.times_ms[indexes] - windows.step_times_ms[steps].repeat(segments.counts)) / 1e3
-        )
+        evaluation_times_ms = windows.step_times_ms[steps].repeat(segments.counts)
+        times = segments.with_values((windows.times_ms[indexes] - evaluation_times_ms) / 1e3)
         deviations = times.deviations_from_mean()
         covariance = np.add.reduceat(deviations * segments.deviations_from_mean(), segments.starts)
         slope: Floats = covariance / np.add.reduceat(deviations**2, segments.starts)
@@ -108,8 +109,10 @@ async def _linear_regression(execution: QueryExecution, windows: Windows, *, pre
 def _median_deviation(segments: Segments) -> Floats:
     """Returns the median absolute deviations, or NaN for a segment that contains NaN."""
     half = np.full(len(segments.counts), 0.5)
-    deviations = segments.with_values(np.abs(segments.values - segments.broadcast_to_elements(segments.quantile(half))))
-    return np.where(segments.count_true(np.isnan(segments.values)) > 0, np.nan, deviations.quantile(half))
+    medians = segments.broadcast_to_elements(segments.quantile(half))
+    deviations = segments.with_values(np.abs(segments.values - medians))
+    has_nan = segments.count_true(np.isnan(segments.values)) > 0
+    return np.where(has_nan, np.nan, deviations.quantile(half))
 
 
 async def _time_of_extreme(statistic: str, execution: QueryExecution, windows: Windows) -> Floats:
@@ -117,8 +120,10 @@ async def _time_of_extreme(statistic: str, execution: QueryExecution, windows: W
 
     def compute(segments: Segments, indexes: Integers, _: slice) -> Floats:
         extremes = segments.broadcast_to_elements(STATISTICS[statistic](segments))
-        candidates = np.where((segments.values == extremes) | np.isnan(extremes), indexes, 0)
-        return windows.times_ms[np.maximum.reduceat(candidates, segments.starts)] / 1e3
+        is_extreme = (segments.values == extremes) | np.isnan(extremes)
+        candidates = np.where(is_extreme, indexes, 0)
+        last_extremes = np.maximum.reduceat(candidates, segments.starts)
+        return windows.times_ms[last_extremes] / 1e3
 
     return await _reduce_windows(execution, windows.values, windows.first, windows.last - windows.first + 1, compute)
 
@@ -142,7 +147,8 @@ async def _double_exponential_smoothing(execution: QueryExecution, windows: Wind
         for start in range(first + 1, last + 1, SLICE_SAMPLES):
             await execution.yield_if_due()
             for value in windows.values[start : min(start + SLICE_SAMPLES, last + 1)].tolist():
-                previous, level = level, level_weight * value + (1 - level_weight) * (level + trend)
+                previous = level
+                level = level_weight * value + (1 - level_weight) * (level + trend)
                 trend = trend_weight * (level - previous) + (1 - trend_weight) * trend
         results[index] = level
     return results
@@ -189,7 +195,8 @@ def extrapolation_factors(
     if is_counter:
         # A counter is not extrapolated below zero.
         to_zero_s = sampled_s * (first_values / change)
-        before_s = np.where((change > 0) & (first_values >= 0) & (to_zero_s < before_s), to_zero_s, before_s)
+        starts_near_zero = (change > 0) & (first_values >= 0) & (to_zero_s < before_s)
+        before_s = np.where(starts_near_zero, to_zero_s, before_s)
     factors: Floats = (sampled_s + before_s + after_s) / sampled_s
     return factors / (windows.range_ms / 1e3) if per_second else factors
 
@@ -210,7 +217,17 @@ def count_adjacent_pairs(windows: Windows, selected: Mask) -> Floats:
 
 def _changes(windows: Windows) -> Floats:
     is_nan = np.isnan(windows.values)
-    return count_adjacent_pairs(windows, (windows.values[1:] != windows.values[:-1]) & ~(is_nan[1:] & is_nan[:-1]))
+    differs = windows.values[1:] != windows.values[:-1]
+    are_both_nan = is_nan[1:] & is_nan[:-1]
+    return count_adjacent_pairs(windows, differs & ~are_both_nan)
+
+
+def _resets(windows: Windows) -> Floats:
+    return count_adjacent_pairs(windows, windows.values[1:] < windows.values[:-1])
+
+
+def _idelta(windows: Windows) -> Floats:
+    return windows.values[windows.last] - windows.values[windows.last - 1]
 
 
 Compute: TypeAlias = Callable[[QueryExecution, Windows], Awaitable[Floats]]
@@ -248,7 +265,7 @@ WINDOW_FUNCTIONS = {
     "ts_of_last_over_time": WindowFunction(
         _as_async_window_function(lambda windows: windows.times_ms[windows.last] / 1e3)
     ),
-    "double_exponential_smoothing": WindowFunction(_double_exponential_smoothing, 2),
+    "double_exponential_smoothing": WindowFunction(_double_exponential_smoothing, samples_min=2),
     "count_over_time": WindowFunction(
         _as_async_window_function(lambda windows: (windows.last - windows.first + 1).astype(np.float64))
     ),
@@ -259,19 +276,13 @@ WINDOW_FUNCTIONS = {
     "last_over_time": WindowFunction(
         _as_async_window_function(lambda windows: windows.values[windows.last]), keeps_name=True
     ),
-    "rate": WindowFunction(partial(_extrapolate, is_counter=True, per_second=True), 2),
-    "increase": WindowFunction(partial(_extrapolate, is_counter=True, per_second=False), 2),
-    "delta": WindowFunction(partial(_extrapolate, is_counter=False, per_second=False), 2),
-    "irate": WindowFunction(_as_async_window_function(_irate), 2),
-    "idelta": WindowFunction(
-        _as_async_window_function(lambda windows: windows.values[windows.last] - windows.values[windows.last - 1]), 2
-    ),
-    "deriv": WindowFunction(partial(_linear_regression, predicts=False), 2),
-    "predict_linear": WindowFunction(partial(_linear_regression, predicts=True), 2),
+    "rate": WindowFunction(partial(_extrapolate, is_counter=True, per_second=True), samples_min=2),
+    "increase": WindowFunction(partial(_extrapolate, is_counter=True, per_second=False), samples_min=2),
+    "delta": WindowFunction(partial(_extrapolate, is_counter=False, per_second=False), samples_min=2),
+    "irate": WindowFunction(_as_async_window_function(_irate), samples_min=2),
+    "idelta": WindowFunction(_as_async_window_function(_idelta), samples_min=2),
+    "deriv": WindowFunction(partial(_linear_regression, predicts=False), samples_min=2),
+    "predict_linear": WindowFunction(partial(_linear_regression, predicts=True), samples_min=2),
     "changes": WindowFunction(_as_async_window_function(_changes)),
-    "resets": WindowFunction(
-        _as_async_window_function(
-            lambda windows: count_adjacent_pairs(windows, windows.values[1:] < windows.values[:-1])
-        )
-    ),
+    "resets": WindowFunction(_as_async_window_function(_resets)),
 }

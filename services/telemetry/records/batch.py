@@ -104,20 +104,23 @@ def decode_header(value: bytes) -> Header:
 
 def hash_rows(rows: Rows) -> NDArray[np.uint64]:
     """Returns the hash of each row's trace ID. Hashes are stored on disk, so the algorithm must not change."""
-    return _splitmix64(_splitmix64(rows["trace_high"].astype(np.uint64)) ^ rows["trace_low"])
+    high_hashes = _splitmix64(rows["trace_high"].astype(np.uint64))
+    return _splitmix64(high_hashes ^ rows["trace_low"])
 
 
 def hash_trace_ids(trace_ids: Sequence[bytes]) -> list[int]:
     """Returns the hashes of 16-byte trace IDs."""
-    hashes: list[int] = hash_rows(np.frombuffer(b"".join(trace_ids), np.dtype(ROW.descr[:2]))).tolist()
+    trace_id_fields = np.dtype(ROW.descr[:2])  # `trace_high` and `trace_low`.
+    rows = np.frombuffer(b"".join(trace_ids), trace_id_fields)
+    hashes: list[int] = hash_rows(rows).tolist()
     return hashes
 
 
 def _splitmix64(bits: NDArray[np.uint64]) -> NDArray[np.uint64]:
     """Hashes each value with the SplitMix64 finalizer, because trace IDs are not always random."""
-    bits = (bits ^ bits >> np.uint64(30)) * np.uint64(0xBF58476D1CE4E5B9)
-    bits = (bits ^ bits >> np.uint64(27)) * np.uint64(0x94D049BB133111EB)
-    return bits ^ bits >> np.uint64(31)
+    bits = (bits ^ (bits >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
+    bits = (bits ^ (bits >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
+    return bits ^ (bits >> np.uint64(31))
 
 
 def encode_batch(chunks: Sequence[RecordChunk], received_s: float) -> tuple[bytes, bytes, bytes]:
@@ -125,26 +128,34 @@ def encode_batch(chunks: Sequence[RecordChunk], received_s: float) -> tuple[byte
     origins: dict[ResourceAndScope, int] = {}
     operations: dict[Operation, int] = {}
     rows = np.frombuffer(bytearray().join(chunk.rows for chunk in chunks), ROW)
-    counts = [len(chunk.rows) // ROW.itemsize for chunk in chunks]
+    row_counts = [len(chunk.rows) // ROW.itemsize for chunk in chunks]
+
+    def chunk_starts(sizes: list[int]) -> NDArray[np.uint32]:
+        """Returns, for each row, the sum of `sizes` over the chunks before its own."""
+        starts = np.cumsum([0, *sizes[:-1]], dtype=np.uint32)
+        return np.repeat(starts, row_counts)
+
+    # Convert each chunk's offsets and operation numbers to those of the batch, which lists each distinct value once.
+    rows["offset"] += chunk_starts([len(chunk.data) for chunk in chunks])
     chunk_operations = chain.from_iterable(chunk.operations for chunk in chunks)
-    numbers = np.array([operations.setdefault(operation, len(operations)) for operation in chunk_operations])
+    operation_numbers = np.array([operations.setdefault(operation, len(operations)) for operation in chunk_operations])
+    operation_indexes = rows["operation"] + chunk_starts([len(chunk.operations) for chunk in chunks])
+    rows["operation"] = operation_numbers[operation_indexes]
+    origin_numbers = [origins.setdefault(chunk.origin, len(origins)) for chunk in chunks]
+    rows["origin"] = np.repeat(origin_numbers, row_counts)
 
-    def batch_start_offsets(sizes: list[int]) -> NDArray[np.uint32]:
-        return np.repeat(np.cumsum([0, *sizes[:-1]], dtype=np.uint32), counts)
-
-    rows["offset"] += batch_start_offsets([len(chunk.data) for chunk in chunks])
-    rows["operation"] = numbers[rows["operation"] + batch_start_offsets([len(chunk.operations) for chunk in chunks])]
-    rows["origin"] = np.repeat([origins.setdefault(chunk.origin, len(origins)) for chunk in chunks], counts)
-    columns = VERSION + _compress(b"".join(rows[name].tobytes() for name in ROW.names or ()))
-    payload = VERSION + _compress(msgspec.msgpack.encode((list(origins), b"".join(chunk.data for chunk in chunks))))
+    column_data = b"".join(rows[name].tobytes() for name in ROW.names or ())
+    columns = VERSION + _compress(column_data)
+    record_data = b"".join(chunk.data for chunk in chunks)
+    payload = VERSION + _compress(msgspec.msgpack.encode((list(origins), record_data)))
     header = Header(
-        received_s,
-        len(rows),
-        len(columns) + len(payload),
-        int(rows["time_ns"].min()),
-        int(rows["time_ns"].max()),
-        list(operations),
-        np.unique(hash_rows(rows)).astype("<u8").tobytes(),
+        received_s=received_s,
+        count=len(rows),
+        data_bytes=len(columns) + len(payload),
+        min_time_ns=int(rows["time_ns"].min()),
+        max_time_ns=int(rows["time_ns"].max()),
+        operations=list(operations),
+        trace_hashes=np.unique(hash_rows(rows)).astype("<u8").tobytes(),
     )
     return VERSION + msgspec.msgpack.encode(header), columns, payload
 

@@ -56,14 +56,19 @@ class SearchableContent(NamedTuple):
 def searchable_span_content(data: bytes) -> SearchableContent:
     """Returns the searchable parts of an encoded span."""
     span = Span.FromString(data)
-    attributes = [*span.attributes, *(attribute for event in span.events for attribute in event.attributes)]
+    attributes = [*span.attributes]
+    event_names = []
+    for event in span.events:
+        attributes += event.attributes
+        event_names.append(event.name)
+    error_key, error_value = ERROR_TAG
     tags = _jaeger_derived_tags(
         ("otel.status_description", span.status.message),
-        (ERROR_TAG[0], ERROR_TAG[1] if span.status.code == ERROR_STATUS else ""),
+        (error_key, error_value if span.status.code == ERROR_STATUS else ""),
         ("w3c.tracestate", span.trace_state),
-        *(("event", event.name) for event in span.events),
+        *(("event", name) for name in event_names),
     )
-    texts = [span.name, span.status.message, span.trace_state, *(event.name for event in span.events)]
+    texts = [span.name, span.status.message, span.trace_state, *event_names]
     return SearchableContent(attributes + tags, texts, [attribute.value for attribute in attributes])
 
 
@@ -75,9 +80,8 @@ def _jaeger_derived_tags(*pairs: tuple[str, str]) -> list[KeyValue]:
 def searchable_log_content(data: bytes) -> SearchableContent:
     """Returns the searchable parts of an encoded log record."""
     record = LogRecord.FromString(data)
-    return SearchableContent(
-        list(record.attributes), [record.event_name], [record.body, *(e.value for e in record.attributes)]
-    )
+    values = [record.body, *(attribute.value for attribute in record.attributes)]
+    return SearchableContent(list(record.attributes), [record.event_name], values)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -104,7 +108,8 @@ class Filter:
     def __post_init__(self) -> None:
         if len(self.attributes) > ATTRIBUTES_MAX:
             raise InvalidQuery(f"a search may have at most {ATTRIBUTES_MAX} attributes")
-        if len(self.text) + sum(len(key) + len(value) for key, value in self.attributes) > TEXT_CHARACTERS_MAX:
+        attribute_characters = sum(len(key) + len(value) for key, value in self.attributes)
+        if len(self.text) + attribute_characters > TEXT_CHARACTERS_MAX:
             raise InvalidQuery(f"the text and attributes of a search may have at most {TEXT_CHARACTERS_MAX} characters")
         if not 0 <= self.start_ns <= self.end_ns <= TIME_NS_MAX:
             raise InvalidQuery("the time range is out of bounds or ends before it starts")
@@ -172,6 +177,7 @@ class ContentMatcher:
         origins, data = batch.payload
         self._missing = []
         for origin in origins:
+            # Without attributes in the filter, nothing needs to be parsed.
             resource = Resource.FromString(origin.resource if self._attributes else b"")
             scope = InstrumentationScope.FromString(origin.scope if self._attributes else b"")
             tags = _jaeger_derived_tags(("otel.scope.name", scope.name), ("otel.scope.version", scope.version))
@@ -179,28 +185,35 @@ class ContentMatcher:
             await self._pacer.record_work(10 + sum(map(len, origin)) // 4)
         ends = (batch.rows["offset"] + batch.rows["size"]).tolist()
         if self._text:
-            has_scalar = await self._find_rows(data, ends, [scalar.SerializeToString() for scalar in self._scalars])
-            rows = rows[(has_scalar | await self._find_rows(data.lower(), ends, [self._text]))[rows]]
+            encoded_scalars = [scalar.SerializeToString() for scalar in self._scalars]
+            has_scalar = await self._find_rows(data, ends, encoded_scalars)
+            has_text = await self._find_rows(data.lower(), ends, [self._text])
+            may_match = has_scalar | has_text
+            rows = rows[may_match[rows]]
         for pair in self._attributes:
-            in_resource = np.array([pair not in missing for missing in self._missing])[batch.rows["origin"]]
+            # A row's resource, scope or status can satisfy the condition. Only the other rows need the pattern.
+            is_in_origin = np.array([pair not in missing for missing in self._missing])
+            is_satisfied = is_in_origin[batch.rows["origin"]]
             if pair == ERROR_TAG:
-                in_resource |= batch.rows["level"] == ERROR_STATUS
-            if not in_resource[rows].all():
-                rows = rows[(in_resource | await self._find_rows(data, ends, _attribute_search_patterns(*pair)))[rows]]
+                is_satisfied |= batch.rows["level"] == ERROR_STATUS
+            if not is_satisfied[rows].all():
+                has_pattern = await self._find_rows(data, ends, _attribute_search_patterns(*pair))
+                may_match = is_satisfied | has_pattern
+                rows = rows[may_match[rows]]
         return rows
 
     async def _find_rows(self, data: bytes, ends: list[int], needles: Iterable[bytes]) -> NDArray[np.bool_]:
         """Returns a mask of the rows in which one of `needles` starts. `ends` are the rows' end offsets."""
         mask = np.zeros(len(ends), np.bool_)
         for needle in needles:
-            found = []
+            matching_rows = []
             position = data.find(needle)
             while 0 <= position < len(data):
                 row = bisect_right(ends, position)
-                found.append(row)
+                matching_rows.append(row)
                 position = data.find(needle, ends[row])
-            mask[found] = True
-            await self._pacer.record_work(len(found) + len(data) // 500)
+            mask[matching_rows] = True
+            await self._pacer.record_work(len(matching_rows) + len(data) // 500)
         return mask
 
     async def matches(self, origin: int, data: bytes) -> bool:
@@ -212,8 +225,11 @@ class ContentMatcher:
         content = self._parse(data)
         if _missing_attributes(self._missing[origin], content.attributes):
             return False
-        if may_be_excluded and len(_missing_attributes(self._excluded, content.attributes)) < len(self._excluded):
-            return False
+        if may_be_excluded:
+            absent = _missing_attributes(self._excluded, content.attributes)
+            has_excluded_attribute = len(absent) < len(self._excluded)
+            if has_excluded_attribute:
+                return False
         return not self._text or self._has_text(content)
 
     def _has_text(self, content: SearchableContent) -> bool:
@@ -250,7 +266,9 @@ def _missing_attributes(wanted: Sequence[tuple[str, str]], attributes: Iterable[
 
 
 def _equals(value: AnyValue, text: str) -> bool:
-    return format_value(value) == text or (not value.string_value and value in _scalar_values(text))
+    if format_value(value) == text:
+        return True
+    return not value.string_value and value in _scalar_values(text)
 
 
 def _attribute_search_patterns(key: str, text: str) -> list[bytes]:

@@ -18,6 +18,7 @@ ROW_BITS = 20
 OPERATIONS_MAX = 10_000
 """Maximum span operations in a listing. Beyond this limit, each further service lists only one operation."""
 SERVICES_MAX = 5000
+NO_ORIGIN = ResourceAndScope(b"", b"")
 
 
 class Record(NamedTuple):
@@ -90,7 +91,7 @@ class BatchScanner:
         for summary in self._summaries():
             operations = summary.operations if summary else []
             for operation in operations:
-                service = operation[0]
+                service, _, _ = operation
                 admits_service = service not in services and len(services) < SERVICES_MAX
                 if len(listed) < OPERATIONS_MAX or admits_service:
                     listed.add(operation)
@@ -117,7 +118,9 @@ class BatchScanner:
         low = 0 if after is None else after + 1
         high = self.last_position if before is None else min(self.last_position, before - 1)
         step = -1 if after is None else 1
-        runs = await self._candidate_batch_ranges(where, low >> ROW_BITS, (high >> ROW_BITS) + 1)
+        first_batch = low >> ROW_BITS
+        end_batch = (high >> ROW_BITS) + 1
+        runs = await self._candidate_batch_ranges(where, first_batch, end_batch)
         for run, max_time_ns in runs[::step]:
             if max_time_ns < self.oldest_ns:
                 continue
@@ -142,7 +145,8 @@ class BatchScanner:
         """
         totals = self._totals
         first = max(first, totals.first_batch)
-        runs = [(range(max(first, totals.first_unsealed_batch), end), TIME_NS_MAX)]
+        unsealed_batches = range(max(first, totals.first_unsealed_batch), end)
+        runs = [(unsealed_batches, TIME_NS_MAX)]
         for number in reversed(range(totals.first_segment, totals.next_segment)):
             state = self._machine.state
             segment = state.segment(number)
@@ -153,7 +157,8 @@ class BatchScanner:
                 bloom = state.bloom(number)
                 may_match = bloom is not None and any(map(bloom.may_contain, where.trace_hashes))
             if may_match:
-                runs.append((range(max(first, segment.first_batch), min(end, segment.end_batch)), segment.max_time_ns))
+                segment_batches = range(max(first, segment.first_batch), min(end, segment.end_batch))
+                runs.append((segment_batches, segment.max_time_ns))
             await self.pacer.record_work(100 + len(segment.operations) + len(where.trace_ids))
         return runs[::-1]
 
@@ -176,19 +181,21 @@ class BatchScanner:
                 for row, columns in zip(rows.tolist(), batch.rows[rows].tolist(), strict=True):
                     high, low, span_id, parent_id, time_ns, duration_ns, start, size, operation, origin, level = columns
                     await self.pacer.record_work(3)
-                    trace_id = high << 64 | low
-                    if time_ns < self.oldest_ns or (trace_ids and trace_id not in trace_ids):
+                    trace_id = (high << 64) | low
+                    # The batch was filtered only by the hashes of the trace IDs, which can collide.
+                    is_other_trace = trace_ids and trace_id not in trace_ids
+                    if time_ns < self.oldest_ns or is_other_trace:
                         continue
-                    if matcher is None or await matcher.matches(origin, data[start : start + size]):
-                        service, name, _ = batch.header.operations[operation]
-                        content = (origins[origin], data[start : start + size]) if with_data else (NO_ORIGIN, b"")
-                        position = batch.sequence << ROW_BITS | row
-                        yield Record(
-                            position, trace_id, span_id, parent_id, time_ns, duration_ns, level, service, name, *content
-                        )
-
-
-NO_ORIGIN = ResourceAndScope(b"", b"")
+                    if matcher is not None:
+                        is_match = await matcher.matches(origin, data[start : start + size])
+                        if not is_match:
+                            continue
+                    service, name, _ = batch.header.operations[operation]
+                    content = (origins[origin], data[start : start + size]) if with_data else (NO_ORIGIN, b"")
+                    position = (batch.sequence << ROW_BITS) | row
+                    yield Record(
+                        position, trace_id, span_id, parent_id, time_ns, duration_ns, level, service, name, *content
+                    )
 
 
 def _header_scan_time_us(header: Header | None) -> int:

@@ -63,15 +63,15 @@ class _TemplateQueries:
         self._deadline_s = clock.monotonic_s() + engine.limits.timeout_s
         self._results: dict[str, Sequence[Sample] | str] = {}
         """The result or the error message of each query."""
-        self._size = 0
+        self._result_samples = 0
 
     async def run(self, query: str) -> Sequence[Sample]:
         """Returns the result of an instant query. Raises ValueError."""
         if query not in self._results:
-            if self._size >= TEMPLATE_SAMPLES_MAX:
+            if self._result_samples >= TEMPLATE_SAMPLES_MAX:
                 raise ValueError("the templates of the rule run too many queries")
             self._results[query] = await self._evaluate(query)
-            self._size += max(100, len(self._results[query]))
+            self._result_samples += max(100, len(self._results[query]))
         result = self._results[query]
         if isinstance(result, str):
             raise ValueError(result)
@@ -80,9 +80,10 @@ class _TemplateQueries:
     async def _evaluate(self, query: str) -> Sequence[Sample] | str:
         try:
             timeout_s = self._deadline_s - self._clock.monotonic_s()
-            value = (await self._engine.instant(query, self._time_ms, timeout_s=timeout_s)).value
+            result = await self._engine.instant(query, self._time_ms, timeout_s=timeout_s)
         except QueryError as error:
             return error.message[:ERROR_CHARACTERS_MAX]
+        value = result.value
         if isinstance(value, Scalar):
             return [Sample((), value.value)]
         if not isinstance(value, Vector) or len(value.samples) > RULE_ALERTS_MAX:
@@ -103,7 +104,9 @@ class GroupEvaluator:
         self._recorded: dict[str, set[Labels]] = {}
         """The series of each recorded metric name that have no stale marker yet."""
         self._is_recovered = False
+        """Whether `_recorded` includes the series that the previous leader recorded."""
         self._unwritten: dict[Labels, float | Histogram] = {}
+        """The samples that the next `_flush` writes."""
         self._writers: dict[str, str] = {}
         """The metric name of each rule that has unwritten samples, by rule key."""
 
@@ -115,15 +118,17 @@ class GroupEvaluator:
             await self._recover_recorded_series(previous)
         sample_time_ms = time_ms - group.query_offset_ms
         after_outage = time_ms - previous.time_ms > group.interval_ms + OUTAGE_MS
-        last_rules = {rule.name: rule for rule in group.rules if isinstance(rule, RecordingRule)}
-        recorded: dict[str, set[Labels]] = {name: set() for name in last_rules}
+        last_rule_by_metric = {rule.name: rule for rule in group.rules if isinstance(rule, RecordingRule)}
+        recorded: dict[str, set[Labels]] = {name: set() for name in last_rule_by_metric}
         statuses: dict[str, RuleStatus] = {}
-        alert_bytes = sum(
-            _alert_size_bytes(previous.rules[rule.key].alerts) for rule in group.rules if rule.key in previous.rules
-        )
+        alert_bytes = 0
+        for rule in group.rules:
+            if rule.key in previous.rules:
+                alert_bytes += _alert_size_bytes(previous.rules[rule.key].alerts)
         for rule in group.rules:
             # Samples share one write, unless a later rule may read them.
-            if NAME_LABEL in rule.query or any(name in rule.query for name in self._writers.values()):
+            may_read_unwritten = NAME_LABEL in rule.query or any(name in rule.query for name in self._writers.values())
+            if may_read_unwritten:
                 await self._flush(sample_time_ms, statuses)
             started_s = self._clock.monotonic_s()
             alerts = previous.rules.get(rule.key, RuleStatus()).alerts
@@ -133,50 +138,62 @@ class GroupEvaluator:
                 if isinstance(rule, RecordingRule):
                     recorded[rule.name].update(self._write_recorded_series(rule, samples))
                 else:
-                    known = [alert for alert in alerts if alert.state == "firing" or not after_outage]
+                    continued = [alert for alert in alerts if alert.state == "firing" or not after_outage]
                     other_bytes = alert_bytes - _alert_size_bytes(alerts)
                     query = _TemplateQueries(self._engine, self._clock, sample_time_ms).run
                     environment = Environment(query, time_ms, self._external_url)
                     bytes_max = alert_bytes_max - other_bytes
-                    updated = await _compute_active_alerts(rule, samples, known, environment, bytes_max)
+                    updated = await _compute_active_alerts(rule, samples, continued, environment, bytes_max)
                     self._write_alerts(rule.key, alerts, updated)
                     alert_bytes = other_bytes + _alert_size_bytes(updated)
                     alerts = updated
             except Exception as failure:  # noqa: BLE001 - a replicated rule must not crash each leader in turn
                 if not isinstance(failure, QueryError | TemplatesTooExpensive | _RuleFailed):
                     _log.exception("rule evaluation failed", extra={"file": group.file, "rule": rule.name})
-                error = (str(failure) or type(failure).__name__)[:ERROR_CHARACTERS_MAX]
-            record = rule.name if isinstance(rule, RecordingRule) else ""
-            statuses[rule.key] = RuleStatus(alerts, record, error, self._clock.monotonic_s() - started_s)
-            if record and error:
-                recorded[record] |= self._recorded.get(record, set())
-            if record and last_rules[record] is rule:
-                self._mark_stale(self._recorded.get(record, set()) - recorded[record])
+                message = str(failure) or type(failure).__name__
+                error = message[:ERROR_CHARACTERS_MAX]
+            metric = rule.name if isinstance(rule, RecordingRule) else ""
+            statuses[rule.key] = RuleStatus(alerts, metric, error, self._clock.monotonic_s() - started_s)
+            if metric:
+                earlier_series = self._recorded.get(metric, set())
+                if error:  # A failed rule does not make the series of its metric stale.
+                    recorded[metric] |= earlier_series
+                if last_rule_by_metric[metric] is rule:  # Several rules can record the same metric.
+                    self._mark_stale(earlier_series - recorded[metric])
+        self._mark_removed_rules_stale(previous, statuses, recorded)
+        self._recorded = recorded
+        await self._flush(sample_time_ms, statuses)
+        return RuleGroupStatus(time_ms, sample_time_ms, statuses, alert_bytes)
+
+    def _mark_removed_rules_stale(
+        self, previous: RuleGroupStatus, statuses: Mapping[str, RuleStatus], recorded: Mapping[str, set[Labels]]
+    ) -> None:
+        """Marks the recorded series and the alerts of the rules that are no longer in the group as stale."""
         for name in sorted(self._recorded.keys() - recorded.keys()):
             self._mark_stale(self._recorded[name])
         for key, status in previous.rules.items():
             if key not in statuses:
                 self._mark_stale(map(_alert_series, status.alerts))
-        self._recorded = recorded
-        await self._flush(sample_time_ms, statuses)
-        return RuleGroupStatus(time_ms, sample_time_ms, statuses, alert_bytes)
 
     async def _recover_recorded_series(self, previous: RuleGroupStatus) -> None:
         """Finds the series that the previous leader recorded, by the time of their samples."""
-        for name in dict.fromkeys(status.record for status in previous.rules.values() if status.record):
-            found = self._recorded.setdefault(name, set())
+        metrics = [status.record for status in previous.rules.values() if status.record]
+        for name in dict.fromkeys(metrics):
+            series = self._recorded.setdefault(name, set())
             time_ms = previous.sample_time_ms
             async for block in self._store.select([Matcher(NAME_LABEL, "=", name)], time_ms, time_ms):
                 rows = zip(block.labels, block.offsets[:-1], block.offsets[1:], strict=True)
-                found.update(labels for labels, start, end in rows if start < end)
+                series.update(labels for labels, start, end in rows if start < end)
         self._is_recovered = True
 
     async def _query(self, group: RuleGroup, rule: RecordingRule | AlertingRule, time_ms: int) -> list[Sample]:
-        value = (await self._engine.instant(rule.expression, time_ms)).value
+        result = await self._engine.instant(rule.expression, time_ms)
+        value = result.value
         assert isinstance(value, Scalar | Vector)
         samples = [Sample((), value.value)] if isinstance(value, Scalar) else value.samples
         limit = RULE_SERIES_MAX if isinstance(rule, RecordingRule) else RULE_ALERTS_MAX
-        limit = min(limit, group.limit or limit)
+        if group.limit:
+            limit = min(limit, group.limit)
         if len(samples) > limit:
             raise _RuleFailed(f"the query returned {len(samples)} series, which exceeds the limit of {limit}")
         return samples
@@ -206,8 +223,11 @@ class GroupEvaluator:
         writers = self._writers
         self._writers = {}
         self._unwritten = {}
+        if not samples:
+            return
         try:
-            reason = (await self._store.append(samples)).message if samples else ""
+            result = await self._store.append(samples)
+            reason = result.message
         except (ReplicaError, CommandRefused) as error:
             reason = str(error) or type(error).__name__
         if reason:
@@ -219,7 +239,7 @@ async def _compute_active_alerts(
     rule: AlertingRule, samples: list[Sample], previous: list[Alert], environment: Environment, bytes_max: int
 ) -> tuple[Alert, ...]:
     """Returns the pending and firing alerts after an evaluation. Raises _RuleFailed and TemplatesTooExpensive."""
-    known = {alert.labels: alert for alert in previous}
+    previous_by_labels = {alert.labels: alert for alert in previous}
     alerts: dict[Labels, Alert] = {}
     size_bytes = 0
     time_ms = environment.time_ms
@@ -227,13 +247,14 @@ async def _compute_active_alerts(
         await asyncio.sleep(0)
         source = dict(sample.labels)
         expanded = {name: await template.expand(sample, environment) for name, template in rule.labels.items()}
+        # The empty value removes the metric name.
         labels = _sorted_labels(source | {NAME_LABEL: ""} | expanded | {"alertname": rule.name})
         if labels in alerts:
             raise _RuleFailed("vector contains metrics with the same labelset after applying alert labels")
         annotations = _sorted_labels(
             {name: await template.expand(sample, environment) for name, template in rule.annotations.items()}
         )
-        old = known.pop(labels, None) or Alert(labels, (), 0.0, time_ms)
+        old = previous_by_labels.pop(labels, None) or Alert(labels, (), 0.0, time_ms)
         is_due = old.state == "pending" and time_ms - old.active_at_ms >= rule.for_ms
         fired_at_ms = time_ms if is_due else old.fired_at_ms
         alert = Alert(labels, annotations, sample_value(sample), old.active_at_ms, fired_at_ms)
@@ -243,9 +264,11 @@ async def _compute_active_alerts(
         size_bytes += alert.size_bytes
         if size_bytes > bytes_max:
             break
-    for labels, old in known.items():
+    # The remaining alerts are not in the query's result. A firing one stays for `keep_firing_for`.
+    for labels, old in previous_by_labels.items():
         since_ms = time_ms if old.keep_firing_since_ms is None else old.keep_firing_since_ms
-        if old.state == "firing" and rule.keep_firing_for_ms > max(0, time_ms - since_ms):
+        absent_ms = max(0, time_ms - since_ms)
+        if old.state == "firing" and absent_ms < rule.keep_firing_for_ms:
             alerts[labels] = replace(old, keep_firing_since_ms=since_ms)
             size_bytes += old.size_bytes
     if alerts and size_bytes > bytes_max:
@@ -254,7 +277,8 @@ async def _compute_active_alerts(
 
 
 def _sorted_labels(labels: Mapping[str, str]) -> Labels:
-    return tuple(sorted(pair for pair in labels.items() if pair[1]))
+    """Returns the labels with non-empty values, sorted by name."""
+    return tuple(sorted((name, value) for name, value in labels.items() if value))
 
 
 def _alert_series(alert: Alert) -> Labels:

@@ -82,11 +82,13 @@ async def parse_rule_file(file: str, text: str, default_interval_ms: int) -> lis
     groups: dict[str, RuleGroup] = {}
     rule_count = 0
     try:
-        for node in _require_sequence(_find_groups(read_document(text)), "groups"):
+        groups_node = _find_groups(read_document(text))
+        for node in _require_sequence(groups_node, "groups"):
             fields = _require_mapping(node, "a group", _GROUP_FIELDS)
             group = _parse_group(file, node, fields, default_interval_ms)
-            if groups.setdefault(group.name, group) is not group:
+            if group.name in groups:
                 raise LineError(node.line, f"duplicate group name {quote(group.name)}")
+            groups[group.name] = group
             labels = _parse_labels(fields.get("labels"), "labels")
             occurrences: Counter[str] = Counter()
             for rule_node in _require_sequence(fields.get("rules"), "rules"):
@@ -133,16 +135,17 @@ def _parse_group(file: str, node: Node, fields: Mapping[str, Node], default_inte
     limit = _require_text(fields.get("limit"), "limit") or "0"
     if not (limit.isascii() and limit.isdigit() and len(limit) < 10):
         raise LineError(fields["limit"].line, "limit must be a non-negative integer of at most 9 digits")
-    return RuleGroup(
-        file, _parse_name(node, fields, "name"), interval_ms, _parse_duration_ms(fields, "query_offset"), int(limit)
-    )
+    name = _parse_name(node, fields, "name")
+    query_offset_ms = _parse_duration_ms(fields, "query_offset")
+    return RuleGroup(file, name, interval_ms, query_offset_ms, int(limit))
 
 
 def _parse_rule(node: Node, group_labels: Mapping[str, Node]) -> RecordingRule | AlertingRule:
     fields = _require_mapping(node, "a rule")
-    if ("record" in fields) == ("alert" in fields):
-        raise LineError(node.line, 'a rule must have exactly one of the fields "alert" and "record"')
     is_recording = "record" in fields
+    is_alerting = "alert" in fields
+    if is_recording == is_alerting:
+        raise LineError(node.line, 'a rule must have exactly one of the fields "alert" and "record"')
     if is_recording:
         _require_mapping(node, "a recording rule", _RECORDING_FIELDS)
     else:
@@ -166,8 +169,9 @@ def _parse_rule(node: Node, group_labels: Mapping[str, Node]) -> RecordingRule |
             raise LineError(fields["record"].line, f"{quote(name)} is not a valid metric name")
         return RecordingRule(key, name, query, expression, texts)
     annotations = _parse_templates(_parse_labels(fields.get("annotations"), "annotations"))
-    durations_ms = _parse_duration_ms(fields, "for"), _parse_duration_ms(fields, "keep_firing_for")
-    return AlertingRule(key, name, query, expression, _parse_templates(labels), annotations, *durations_ms)
+    for_ms = _parse_duration_ms(fields, "for")
+    keep_firing_for_ms = _parse_duration_ms(fields, "keep_firing_for")
+    return AlertingRule(key, name, query, expression, _parse_templates(labels), annotations, for_ms, keep_firing_for_ms)
 
 
 def _require_mapping(node: Node | None, subject: str, allowed: Collection[str] = ()) -> dict[str, Node]:

@@ -102,6 +102,7 @@ class RuleManager:
             await self._schedule(scope)
 
     async def _schedule(self, scope: TaskScope) -> None:
+        # The barrier returns a warning as long as there is no quorum.
         while await self.read_barrier():  # noqa: ASYNC110 - a retry, not a wait for a local event
             await asyncio.sleep(POLL_S)
         for receiver in self.notifier.receivers.values():
@@ -109,9 +110,7 @@ class RuleManager:
         evaluators: dict[tuple[str, str], GroupEvaluator] = {}
         running: dict[tuple[str, str], asyncio.Task[None]] = {}
         while True:
-            groups = {group.key: group for group in await self.catalog.groups(self.state.files) if group.rules}
-            # A deleted group is evaluated once more without rules, which resolves its alerts and ends its series.
-            groups |= {key: RuleGroup(*key, interval_ms=1) for key in self.state.groups if key not in groups}
+            groups = await self._groups_to_evaluate()
             running = {key: task for key, task in running.items() if not task.done()}
             evaluators = {key: evaluator for key, evaluator in evaluators.items() if key in groups or key in running}
             now_ms = int(self._clock.wall_s() * 1000)
@@ -125,7 +124,17 @@ class RuleManager:
                 for group in groups.values()
                 if group.rules
             ]
-            await asyncio.sleep(max(TICK_S_MIN, min([POLL_S, *waits_s])))
+            next_wait_s = min([POLL_S, *waits_s])
+            await asyncio.sleep(max(TICK_S_MIN, next_wait_s))
+
+    async def _groups_to_evaluate(self) -> dict[tuple[str, str], RuleGroup]:
+        loaded = await self.catalog.groups(self.state.files)
+        groups = {group.key: group for group in loaded if group.rules}
+        # A deleted group is evaluated once more without rules, which resolves its alerts and ends its series.
+        for file, name in self.state.groups:
+            if (file, name) not in groups:
+                groups[file, name] = RuleGroup(file, name, interval_ms=1)
+        return groups
 
     def _due_time_ms(self, group: RuleGroup, now_ms: int) -> int | None:
         """Returns the timestamp of a rule group's due evaluation, or None if none is due. Skips missed ones."""
@@ -133,7 +142,8 @@ class RuleManager:
         if previous is None:
             return now_ms
         scheduled_ms = now_ms - _time_since_scheduled_ms(group, now_ms)
-        is_due = scheduled_ms > previous.time_ms or previous.time_ms - now_ms > CLOCK_SKEW_MS_MAX
+        is_clock_far_behind = previous.time_ms - now_ms > CLOCK_SKEW_MS_MAX
+        is_due = scheduled_ms > previous.time_ms or is_clock_far_behind
         return scheduled_ms if is_due else None
 
     async def _try_evaluate(self, group: RuleGroup, evaluator: GroupEvaluator) -> None:
@@ -143,12 +153,15 @@ class RuleManager:
     async def _evaluate(self, group: RuleGroup, evaluator: GroupEvaluator) -> None:
         async with self._slots:
             time_ms = self._due_time_ms(group, int(self._clock.wall_s() * 1000))
-            # Without a quorum, missing samples would resolve alerts.
-            if time_ms is None or await self._store.read_barrier():
+            if time_ms is None:
+                return
+            barrier_warnings = await self._store.read_barrier()
+            if barrier_warnings:  # Without a quorum, missing samples would resolve alerts.
                 return
             previous = self.state.groups.get(group.key, NOT_EVALUATED)
             other_bytes = sum(status.alert_bytes for status in self.state.groups.values()) - previous.alert_bytes
-            bytes_max = min(GROUP_ALERT_BYTES_MAX, max(previous.alert_bytes, TOTAL_ALERT_BYTES_MAX - other_bytes))
+            available_bytes = max(previous.alert_bytes, TOTAL_ALERT_BYTES_MAX - other_bytes)
+            bytes_max = min(GROUP_ALERT_BYTES_MAX, available_bytes)
             try:
                 status = await evaluator.evaluate(group, previous, time_ms, bytes_max)
                 receivers = tuple(self.notifier.receivers)
@@ -157,10 +170,11 @@ class RuleManager:
                 _log.warning("cannot record a rule evaluation", extra={"rule_group": group.name, "error": str(error)})
                 return
         self.counters.evaluations += len(status.rules)
-        self.counters.evaluation_failures += sum(bool(rule.error) for rule in status.rules.values())
+        self.counters.evaluation_failures += sum(1 for rule in status.rules.values() if rule.error)
         self.notifier.wake()
 
 
 def _time_since_scheduled_ms(group: RuleGroup, now_ms: int) -> int:
     """Returns the milliseconds since a rule group's last scheduled evaluation, which is offset by a hash."""
-    return (now_ms - zlib.crc32(f"{group.file};{group.name}".encode())) % group.interval_ms
+    offset_ms = zlib.crc32(f"{group.file};{group.name}".encode())
+    return (now_ms - offset_ms) % group.interval_ms

@@ -70,8 +70,9 @@ class Receiver:
         """The receiver's ID in state, logs and metrics. It omits the URL's path and credentials, which may be
         secret.
         """
-        url = split_credentials(self.url)[0]
-        return f"{self.kind}/{parse_url(url).authority}/{hashlib.sha256(url.encode()).hexdigest()[:8]}"
+        url, _ = split_credentials(self.url)
+        digest = hashlib.sha256(url.encode()).hexdigest()
+        return f"{self.kind}/{parse_url(url).authority}/{digest[:8]}"
 
 
 class Notifier:
@@ -113,7 +114,8 @@ class Notifier:
                 await asyncio.sleep(RETRY_S_MIN)
             except (FetchFailed, OSError, ValueError) as error:
                 self.counters.notification_errors[receiver.id] += 1
-                if retry_s == RETRY_S_MIN:
+                is_first_failure = retry_s == RETRY_S_MIN
+                if is_first_failure:
                     _log.warning("cannot send alerts; retrying", extra={"receiver": receiver.id, "error": str(error)})
                 await asyncio.sleep(retry_s)
                 retry_s = min(2 * retry_s, RETRY_S_MAX)
@@ -125,10 +127,13 @@ class Notifier:
     async def _send_next(self, receiver: Receiver) -> bool:
         """Sends one batch from the queue, or else all firing alerts if they are due. Returns whether it sent any."""
         state = self._shard.state
-        if (delivery := state.deliveries.get(receiver.id)) is None:
+        delivery = state.deliveries.get(receiver.id)
+        if delivery is None:
             return False
         position = max(delivery.position, state.queue_start)
-        if batch := _first_alert_batch(receiver, islice(state.queue, position - state.queue_start, None)):
+        undelivered = islice(state.queue, position - state.queue_start, None)
+        batch = _first_alert_batch(receiver, undelivered)
+        if batch:
             await self._post(receiver, batch)
             delivery = replace(delivery, position=position + len(batch))
         else:
@@ -184,7 +189,8 @@ def _first_alert_batch(receiver: Receiver, alerts: Iterable[Alert]) -> list[Aler
         size_bytes += alert.size_bytes
         name = dict(alert.labels)["alertname"] if receiver.kind == "webhook" else ""
         first_name = first_name or name
-        if batch and (size_bytes > BATCH_BYTES_MAX or alert.labels in batch or name != first_name):
+        fits = size_bytes <= BATCH_BYTES_MAX and alert.labels not in batch and name == first_name
+        if batch and not fits:
             break
         batch[alert.labels] = alert
     return list(batch.values())

@@ -50,7 +50,7 @@ def _labels_of(sample: Value) -> Mapping[str, Value]:
 
 
 def _value_of(sample: Value) -> Value:
-    _labels_of(sample)
+    _labels_of(sample)  # Raises ValueError unless it is a sample.
     assert isinstance(sample, Struct)
     return sample.fields["Value"]
 
@@ -88,8 +88,10 @@ def _length(item: Value) -> int:
 
 def _compare(compare: Callable[[Any, Any], bool], left: Value, right: Value) -> bool:
     """Compares two values of one type. Unlike in Go, an integer can be compared with a float."""
-    is_scalar = isinstance(left, str) or (isinstance(left, bool) and compare in (operator.eq, operator.ne))
-    if not ((_is_number(left) and _is_number(right)) or (is_scalar and type(left) is type(right))):
+    are_numbers = _is_number(left) and _is_number(right)
+    are_strings = isinstance(left, str) and type(left) is type(right)
+    is_boolean_equality = isinstance(left, bool) and isinstance(right, bool) and compare in (operator.eq, operator.ne)
+    if not (are_numbers or are_strings or is_boolean_equality):
         raise ValueError("incompatible types for comparison")
     return compare(left, right)
 
@@ -130,28 +132,30 @@ def _replace_all(expression: Value, replacement: Value, text: Value) -> str:
     groups = {str(number): number for number in range(pattern.groups + 1)} | dict(pattern.groupindex)
     references = [*_GROUP_REFERENCE.finditer(template)]
     result = ""
-    end = -1
+    previous_end = -1
     cost = 0
-    for found in pattern.finditer(text):
+    for match in pattern.finditer(text):
         # The search for each match can read the rest of the text.
-        cost += pattern.programsize * (len(text) - found.start()) + TEXT_CHARACTERS_MAX * (1 + len(references))
+        search_cost_max = pattern.programsize * (len(text) - match.start())
+        copy_cost_max = TEXT_CHARACTERS_MAX * (1 + len(references))
+        cost += search_cost_max + copy_cost_max
         if cost > 4 * PATTERN_COST_MAX:
             raise ValueError("the regular expression has too many matches")
-        if found.end() == end:  # An empty match directly after another one does not count.
+        if match.end() == previous_end:  # An empty match directly after another one does not count.
             continue
-        result = result + text[max(0, end) : found.start()]
+        result = result + text[max(0, previous_end) : match.start()]
         position = 0
         for reference in references:
             dollar_sign, name, braced_name = reference.groups("")
             group = groups.get(name or braced_name)
             value = dollar_sign  # It is empty unless the reference is `$$`.
             if group is not None:
-                value = found.group(group) or ""
+                value = match.group(group) or ""
             result = check_length(result + template[position : reference.start()] + value)
             position = reference.end()
         result = check_length(result + template[position:])
-        end = found.end()
-    return result + text[max(0, end) :]
+        previous_end = match.end()
+    return result + text[max(0, previous_end) :]
 
 
 def _split_port(address: Value) -> tuple[str, str]:
@@ -168,14 +172,32 @@ def _strip_domain(address: Value) -> str:
     with suppress(ValueError):
         ip_address(host)
         return _text(address)
-    return host.partition(".")[0] + (port and f":{port}")
+    short_host, _, _ = host.partition(".")
+    return f"{short_host}:{port}" if port else short_host
 
 
-def _parse_duration(text: Value) -> float:
+def _parse_duration(value: Value) -> float:
+    """Returns a duration, which may be negative, in seconds."""
+    text = _text(value)
     try:
-        return parse_duration(_text(text).removeprefix("-")) / (-1000 if _text(text).startswith("-") else 1000)
+        seconds = parse_duration(text.removeprefix("-")) / 1000
     except QueryError as error:
         raise ValueError(error.message) from None
+    return -seconds if text.startswith("-") else seconds
+
+
+def _escape_html(*values: Value) -> str:
+    """Escapes text with the numeric entities that Go uses for quotes."""
+    escaped = html.escape(_print(*values), quote=False)
+    return escaped.replace('"', "&#34;").replace("'", "&#39;")
+
+
+def _label(name: Value, sample: Value) -> Value:
+    return _labels_of(sample).get(_text(name), "")
+
+
+def _sort_by_label(name: Value, result: Value) -> Value:
+    return sorted(_samples(result), key=lambda sample: str(_label(name, sample)))
 
 
 FUNCTIONS: dict[str, Callable[..., Value]] = {
@@ -188,14 +210,14 @@ FUNCTIONS: dict[str, Callable[..., Value]] = {
     "print": _print,
     "printf": formatting.printf,
     "println": lambda *values: " ".join(map(to_text, values)) + "\n",
-    "html": lambda *values: html.escape(_print(*values), False).replace('"', "&#34;").replace("'", "&#39;"),
+    "html": _escape_html,
     "urlquery": lambda *values: quote_plus(_print(*values)),
     "urlQueryEscape": lambda text: quote_plus(_text(text)),
     "first": _first,
-    "label": lambda name, sample: _labels_of(sample).get(_text(name), ""),
+    "label": _label,
     "value": _value_of,
     "strvalue": lambda sample: _labels_of(sample).get("__value__", ""),
-    "sortByLabel": lambda name, result: sorted(_samples(result), key=lambda s: str(_labels_of(s).get(_text(name), ""))),
+    "sortByLabel": _sort_by_label,
     "args": lambda *values: {f"arg{index}": value for index, value in enumerate(values)},
     "humanize": formatting.humanize,
     "humanize1024": formatting.humanize_1024,
@@ -204,7 +226,7 @@ FUNCTIONS: dict[str, Callable[..., Value]] = {
     "humanizeTimestamp": formatting.humanize_timestamp,
     "toTime": formatting.humanize_timestamp,
     "parseDuration": _parse_duration,
-    "title": lambda text: _WORD_START.sub(lambda found: found[0].title(), _text(text)),
+    "title": lambda text: _WORD_START.sub(lambda match: match[0].title(), _text(text)),
     "toLower": lambda value: to_text(value).lower(),
     "toUpper": lambda value: to_text(value).upper(),
     "safeHtml": _text,

@@ -90,7 +90,9 @@ class Template:
     @property
     def is_basic(self) -> bool:
         """Whether members without the feature TEMPLATES can parse the template."""
-        return not (self._definitions or self._has_extended_number) and all(map(_is_basic, self._nodes))
+        if self._definitions or self._has_extended_number:
+            return False
+        return all(map(_is_basic, self._nodes))
 
     async def expand(self, sample: Sample, environment: Environment) -> str:
         """Returns the text for one element of a rule's result. Raises TemplatesTooExpensive."""
@@ -123,7 +125,8 @@ class _Expansion:
             if isinstance(node, Jump):
                 return node
             if isinstance(node, Control):
-                if jump := await self._run_control(node, scope.new_child(), depth + 1):
+                jump = await self._run_control(node, scope.new_child(), depth + 1)
+                if jump:
                     return jump
             elif isinstance(node, Include):
                 if node.name not in self._definitions:
@@ -132,23 +135,28 @@ class _Expansion:
                 await self.run(self._definitions[node.name], ChainMap({"$": data, ".": data}), depth + 1)
             else:
                 value = await self._evaluate(node, scope)
-                if isinstance(node, Constant) or not node.variables:
+                is_assignment = isinstance(node, Pipeline) and node.variables
+                if not is_assignment:
                     await self._environment.charge(size_steps(value))
                     self.text = check_length(self.text + to_text(value))
         return None
 
     async def _run_control(self, node: Control, scope: ChainMap[str, Value], depth: int) -> Jump | None:
         value = await self._evaluate(node.pipeline, scope)
-        if node.keyword != "range" and value:
-            return await self.run(node.body, scope.new_child({".": value} if node.keyword == "with" else {}), depth)
-        if node.keyword != "range" or not value:
+        if not value:
             return await self.run(node.otherwise, scope, depth)
-        await self._environment.charge(len(value) if isinstance(value, Mapping) else 0)  # Its keys are sorted.
+        if node.keyword == "if":
+            return await self.run(node.body, scope.new_child(), depth)
+        if node.keyword == "with":
+            return await self.run(node.body, scope.new_child({".": value}), depth)
+        sorting_steps = len(value) if isinstance(value, Mapping) else 0
+        await self._environment.charge(sorting_steps)
         for key, element in _elements(value):
-            names = node.pipeline.variables
-            for name, item in zip(reversed(names), (element, key), strict=False):
+            # The last variable gets the element. If there are two, the first gets the key.
+            for name, item in zip(reversed(node.pipeline.variables), (element, key), strict=False):
                 _assign(scope, name, item)
-            if await self.run(node.body, scope.new_child({".": element}), depth) == Jump("break"):
+            jump = await self.run(node.body, scope.new_child({".": element}), depth)
+            if jump == Jump("break"):
                 break
         return None
 
@@ -167,7 +175,9 @@ class _Expansion:
         if isinstance(node, Pipeline):
             value = await self._evaluate(node.value, scope)
             for name in node.variables:
-                _assign(ChainMap(scope.maps[0]) if node.declares else scope, name, value)
+                # A declaration sees only the innermost scope, so it shadows an outer variable.
+                target_scope = ChainMap(scope.maps[0]) if node.declares else scope
+                _assign(target_scope, name, value)
             return value
         value = scope.get(node.start) if isinstance(node.start, str) else await self._evaluate(node.start, scope)
         for field in node.fields:
@@ -183,8 +193,10 @@ class _Expansion:
         name = node.function
         arguments = list[Value]()
         for argument in node.arguments:
-            arguments.append(await self._evaluate(argument, scope))
-            if name in ("and", "or") and bool(arguments[-1]) == (name == "or"):
+            value = await self._evaluate(argument, scope)
+            arguments.append(value)
+            is_short_circuit = (name == "and" and not value) or (name == "or" and value)
+            if is_short_circuit:
                 break
         match name, arguments:
             case "and" | "or", [*_, last]:
@@ -193,8 +205,10 @@ class _Expansion:
                 return await self._environment.query(query)
             case "now", []:
                 return self._environment.time_ms / 1000
-            case "externalURL" | "pathPrefix", []:
-                return self._environment.external_url if name == "externalURL" else ""
+            case "externalURL", []:
+                return self._environment.external_url
+            case "pathPrefix", []:
+                return ""
         for steps in call_steps(name, arguments):
             await self._environment.charge(steps)
         try:
@@ -202,7 +216,8 @@ class _Expansion:
         except (TypeError, KeyError):
             raise ValueError(f"wrong number or type of arguments for {name}") from None
         if isinstance(result, str):
-            await self._environment.charge(size_steps(check_length(result)))
+            check_length(result)
+            await self._environment.charge(size_steps(result))
         return result
 
 
@@ -235,16 +250,20 @@ def _elements(value: Value) -> Iterable[tuple[Value, Value]]:
 
 
 def _is_basic(node: Node | Operand) -> bool:
+    """Returns whether members without the feature TEMPLATES can parse a node."""
     match node:
         case Constant(value):
             return value is not None and not isinstance(value, bool)
         case Pipeline(value, ()) | Path(Pipeline(value), ()):
             return _is_basic(value)
-        case Path("$value", ()) | Path(".", ("Value",) | ("Labels",) | ("Labels", _)) | Path("$labels", () | (_,)):
+        case Path("$value", ()) | Path(".", ("Value",)):
+            return True
+        case Path("$labels", () | (_,)) | Path(".", ("Labels",) | ("Labels", _)):  # All labels, or one.
             return True
         case Call("printf", (Constant(str() as layout), *arguments)):
             verbs = printf_verbs(layout)
-            return len(verbs) == len(arguments) and set(verbs) <= set("sqvfeg") and all(map(_is_basic, arguments))
+            has_basic_verbs = len(verbs) == len(arguments) and set(verbs) <= set("sqvfeg")
+            return has_basic_verbs and all(map(_is_basic, arguments))
         case Call(name, operands):
             return _BASIC_FUNCTIONS.get(name) == len(operands) and all(map(_is_basic, operands))
     return False

@@ -91,7 +91,8 @@ async def discover_targets(net: Net, registries: Sequence[str], tls: ssl.SSLCont
             # The admin ports are requested last, so that they include a process that registers between the requests.
             groups, is_complete = await _fetch_target_groups(net, url, "", tls)
             for port in ("admin", "metrics"):
-                if port == "admin" or not is_complete or any(_METRICS_KEY in group.labels for group in groups):
+                is_needed = port == "admin" or not is_complete or _has_metrics_address(groups)
+                if is_needed:
                     preferred, has_all = await _fetch_target_groups(net, url, port, tls)
                     groups = preferred + groups
                     is_complete = is_complete and has_all
@@ -100,6 +101,10 @@ async def discover_targets(net: Net, registries: Sequence[str], tls: ssl.SSLCont
         else:
             return _choose_targets(groups, scheme, is_complete=is_complete)
     raise FetchFailed(failure)
+
+
+def _has_metrics_address(groups: Iterable[_TargetGroup]) -> bool:
+    return any(_METRICS_KEY in group.labels for group in groups)
 
 
 async def _fetch_target_groups(
@@ -120,8 +125,10 @@ async def _fetch_target_groups(
     if response.status != 200:
         raise FetchFailed(f"HTTP status {response.status}")
     body = response.body
-    if response.is_cut:  # The separator cannot occur in a JSON string, where quotes are escaped.
-        body = body.rpartition(b'{"targets":')[0].rstrip(b", ") + b"]"
+    if response.is_cut:
+        # Drop the last, incomplete group. The separator cannot occur in a JSON string, where quotes are escaped.
+        complete_groups, _, _ = body.rpartition(b'{"targets":')
+        body = complete_groups.rstrip(b", ") + b"]"
     return msgspec.json.decode(body, type=list[_TargetGroup]), not response.is_cut
 
 
@@ -130,7 +137,8 @@ def _choose_targets(groups: Sequence[_TargetGroup], cluster_scheme: str, *, is_c
     oversized: list[str] = []
     targets: dict[Labels, str] = {}
     instances: set[tuple[str, str]] = set()
-    for group in sorted(groups, key=lambda group: _PREFIX + "metadata_admin" not in group.labels):
+    orrery_first = sorted(groups, key=lambda group: _PREFIX + "metadata_admin" not in group.labels)
+    for group in orrery_first:
         meta = {name.removeprefix(_PREFIX): value for name, value in group.labels.items()}
         node = meta.get("node", "")
         service = meta.get("service", "")

@@ -87,7 +87,9 @@ class _Target:
         self.error = ""
         self.duration_s = 0.0
         self.absent_since_ms: int | None = None
-        """The first of the consecutive rounds in which the target was in no list, without a registry."""
+        """The time of the first round since which the target's process has been missing from the membership, or None.
+        It is updated only while no registry responds.
+        """
 
     def timestamp_exemplars(self, scraped: Exposition, time_ms: int) -> list[tuple[Labels, Exemplar]]:
         """Returns a scrape's exemplars with times. An unchanged one keeps its time, so the store sees a duplicate."""
@@ -144,15 +146,17 @@ class Scraper:
         interval_s = self._config.interval_s
         last_round = -1
         while True:
-            number = int(self._clock.wall_s() // interval_s)
-            if number != last_round and self._store.replica.leadership.is_self:
+            round_number = int(self._clock.wall_s() // interval_s)
+            if round_number != last_round and self._store.replica.leadership.is_self:
                 try:
-                    await self.scrape_round(number * interval_s * 1000)
-                    last_round = number if self._targets else -1
+                    await self.scrape_round(round_number * interval_s * 1000)
+                    # A round without targets is repeated at the next poll.
+                    last_round = round_number if self._targets else -1
                 except ReplicaError as error:
-                    last_round = number
+                    last_round = round_number
                     _log.warning("scraped samples could not be stored", extra={"error": str(error)})
-            await asyncio.sleep(min(LEADERSHIP_POLL_S, interval_s - self._clock.wall_s() % interval_s + 0.001))
+            until_next_round_s = interval_s - self._clock.wall_s() % interval_s
+            await asyncio.sleep(min(LEADERSHIP_POLL_S, until_next_round_s + 0.001))
 
     async def scrape_round(self, round_ms: int) -> None:
         """Refreshes the list of scrape targets, and scrapes each target once. Raises ReplicaError."""
@@ -171,9 +175,13 @@ class Scraper:
             while pending:
                 await asyncio.wait(pending, timeout=GATHER_S)
                 done = [task for task in pending if task.done()]
-                writes += [group.create_task(self._write(pending.pop(task), *task.result())) for task in done]
-        for error in filter(None, (write.result() for write in writes)):
-            raise error
+                for task in done:
+                    target = pending.pop(task)
+                    scraped, time_ms = task.result()
+                    writes.append(group.create_task(self._write(target, scraped, time_ms)))
+        for write in writes:
+            if error := write.result():
+                raise error
         statuses = [
             TargetStatus(target.labels, target.url, target.error) for _, target in sorted(self._targets.items())
         ]
@@ -189,7 +197,8 @@ class Scraper:
             self._targets[labels] = target
             matchers = [Matcher(name, "=", value) for name, value in labels]
             latest = await latest_samples(self._store, matchers, now_ms - LOOKBACK_MS, now_ms + LOOKBACK_MS)
-            scraped_ms, _ = latest.get(target.report_series[0], (-1, 0.0))
+            up_series = target.report_series[REPORT_NAMES.index("up")]
+            scraped_ms, _ = latest.get(up_series, (-1, 0.0))
             target.live = {
                 series
                 for series, (time_ms, _) in latest.items()
@@ -202,7 +211,7 @@ class Scraper:
         now_s = self._clock.monotonic_s()
         try:
             tls = self._tls.client_context("http/1.1") if self._tls else None
-            found, is_complete, oversized = await discover_targets(self._registry_net, registries, tls)
+            urls, is_complete, oversized = await discover_targets(self._registry_net, registries, tls)
         except FetchFailed as error:
             if not registries:  # The process is starting, or the cluster has no registry.
                 self._failing_since_s = None
@@ -216,43 +225,48 @@ class Scraper:
         if not is_complete:
             _report_discovery_failure(f"the registry's list of instances exceeds {RESPONSE_BYTES_MAX} bytes")
             for labels, target in self._targets.items():  # They may be in the part that was not read.
-                if len(found) < TARGETS_MAX and not is_oversized(labels, target.url):
-                    found.setdefault(labels, target.url)
+                if len(urls) < TARGETS_MAX and not is_oversized(labels, target.url):
+                    urls.setdefault(labels, target.url)
         if oversized:
             _report_discovery_failure(
                 f"the labels and URL of a target of {oversized[0]} exceed {TARGET_BYTES_MAX} bytes"
             )
-        return found
+        return urls
 
     def _targets_without_registry(self, round_ms: int) -> dict[Labels, str]:
         """Returns the live processes, the known targets of the registry, and the processes that have left recently."""
-        found = process_targets(self._processes(), "https" if self._tls else "http")
-        nodes = {dict(labels).get("node") for labels in found}
+        urls = process_targets(self._processes(), "https" if self._tls else "http")
+        nodes = {dict(labels).get("node") for labels in urls}
         for labels, target in self._targets.items():
-            names = dict(labels)
-            if labels in found:
+            label_values = dict(labels)
+            if labels in urls:
                 target.absent_since_ms = None
-            elif "service" not in names:  # A static target
+            elif "service" not in label_values:  # A static target, which the caller adds.
                 continue
-            elif names["job"] != ORRERY_JOB:
-                found[labels] = target.url
-            elif names.get("node") not in nodes:
+            elif label_values["job"] != ORRERY_JOB:  # A service that a registry has listed.
+                urls[labels] = target.url
+            elif label_values.get("node") not in nodes:  # A process that has left the membership.
                 target.absent_since_ms = target.absent_since_ms or round_ms
-                if self._registries() or not target.error or round_ms - target.absent_since_ms < ABSENT_MS_MAX:
-                    found[labels] = target.url
-        return found
+                has_left_recently = round_ms - target.absent_since_ms < ABSENT_MS_MAX
+                if self._registries() or not target.error or has_left_recently:
+                    urls[labels] = target.url
+        return urls
 
     async def _refresh_targets(self, round_ms: int) -> None:
-        if (found := await self._discover_targets()) is None:
-            found = self._targets_without_registry(round_ms)
-        found = dict(islice((self._static | found | self._static).items(), TARGETS_MAX))
-        for labels in [labels for labels in self._targets if labels not in found]:
+        discovered = await self._discover_targets()
+        if discovered is None:
+            discovered = self._targets_without_registry(round_ms)
+        # Static targets come first, so that the limit drops them last. The second union makes their URLs win.
+        merged = self._static | discovered | self._static
+        urls = dict(islice(merged.items(), TARGETS_MAX))
+        removed = [labels for labels in self._targets if labels not in urls]
+        for labels in removed:
             target = self._targets[labels]
             time_ms = self._sample_time_ms(round_ms)
             ended = [*sorted(target.live), *target.report_series]
             await self._store.append((series, time_ms, STALE) for series in ended)
             del self._targets[labels]
-        for labels, url in found.items():
+        for labels, url in urls.items():
             if labels not in self._targets:
                 self._targets[labels] = _Target(labels, url, self._config.samples_max)
             self._targets[labels].url = url
@@ -308,13 +322,16 @@ class Scraper:
         live = {labels for position, labels in enumerate(scraped.labels) if position not in scraped.times_ms}
         stale = sorted(target.live.difference(scraped.labels))
         count = len(scraped.labels)
-        report = [not target.error, target.duration_s, count, count, len(live - target.live)]
+        is_up = not target.error
+        series_added = len(live - target.live)
+        report = [is_up, target.duration_s, count, count, series_added]  # In the order of REPORT_NAMES.
         # The report comes first, so that neither a series limit nor the target's own `up` can displace it.
         labels = [*target.report_series, *scraped.labels, *stale]
         times_ms = np.full(len(labels), time_ms, np.int64)
         for position, explicit_ms in scraped.times_ms.items():
             times_ms[len(report) + position] = explicit_ms
-        values = np.array([*report, *scraped.values, *[STALE] * len(stale)], np.float64)
+        stale_markers = [STALE] * len(stale)
+        values = np.array([*report, *scraped.values, *stale_markers], np.float64)
         exemplars = target.timestamp_exemplars(scraped, time_ms)
         batch = SampleBatch(labels, times_ms, values, scraped.descriptions, exemplars=exemplars)
         invalid = WriteResult.of("invalid", "a scraped exemplar is malformed", scraped.invalid_exemplars)
@@ -354,8 +371,10 @@ async def latest_samples(
     """Returns the time and value of the last sample of each matching series, unless it is a stale marker."""
     latest = {}
     async for block in store.select(matchers, start_ms, end_ms):
-        times_ms = block.times_ms[block.offsets[1:] - 1]
-        values = block.values[block.offsets[1:] - 1]
-        for position in np.nonzero(values.view(np.int64) != STALE_BITS)[0].tolist():
+        last_indexes = block.offsets[1:] - 1
+        times_ms = block.times_ms[last_indexes]
+        values = block.values[last_indexes]
+        is_live = values.view(np.int64) != STALE_BITS
+        for position in np.flatnonzero(is_live).tolist():
             latest[block.labels[position]] = (int(times_ms[position]), float(values[position]))
     return latest

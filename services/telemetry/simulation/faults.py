@@ -43,9 +43,10 @@ async def crash_while_sealing(cluster: TelemetryCluster) -> None:
     leader = await _run_at_failpoint(cluster, BLOCK_BEGUN, SimHost.pause)
     await asyncio.sleep(SEAL_DELAY_S)
     leader.resume()
-    cluster.verify_head_and_index((await _run_at_failpoint(cluster, BLOCK_COMMITTED, lambda _: None)).name)
+    committer = await _run_at_failpoint(cluster, BLOCK_COMMITTED, lambda _: None)
+    cluster.verify_head_and_index(committer.name)
     former_leader = await _run_at_failpoint(cluster, PAGES_WRITTEN, SimHost.pause)
-    await _run_at_failpoint(cluster, BLOCK_COMMITTED, lambda _: None, but=former_leader)
+    await _run_at_failpoint(cluster, BLOCK_COMMITTED, lambda _: None, excluded=former_leader)
     former_leader.resume()
     await asyncio.sleep(RESUMED_S)
 
@@ -79,11 +80,13 @@ async def replace_members(cluster: TelemetryCluster) -> None:
 
     async def inject_fault() -> None:
         await asyncio.sleep(random.uniform(0, DOWN_S_MAX))
-        async with random.choice((Kill, Pause, Isolate, PowerLoss))().on(cluster):
+        fault_type = random.choice((Kill, Pause, Isolate, PowerLoss))
+        async with fault_type().on(cluster):
             await asyncio.sleep(random.uniform(0, DOWN_S_MAX))
 
     async with liveness_deadline(cluster.world, STEP_S_MAX, "the members are not replaced"):
-        for new, old in zip(("telemetry-4", "telemetry-5"), random.sample([*cluster.nodes], 2), strict=True):
+        replaced = random.sample([*cluster.nodes], 2)
+        for new, old in zip(("telemetry-4", "telemetry-5"), replaced, strict=True):
             cluster.add_member(new, await operator.add(new))
             await inject_fault()
             await asyncio.gather(operator.remove(old), inject_fault())
@@ -91,13 +94,13 @@ async def replace_members(cluster: TelemetryCluster) -> None:
 
 
 async def _run_at_failpoint(
-    cluster: TelemetryCluster, name: str, action: Callable[[SimHost], object], but: SimHost | None = None
+    cluster: TelemetryCluster, name: str, action: Callable[[SimHost], object], excluded: SimHost | None = None
 ) -> SimHost:
-    """Applies `action` to the first host, except `but`, that reaches the failpoint `name`. Returns that host."""
+    """Applies `action` to the first host, except `excluded`, that reaches the failpoint `name`. Returns that host."""
     reached: asyncio.Future[SimHost] = asyncio.get_running_loop().create_future()
 
     def on_hit(host: SimHost) -> None:
-        if not reached.done() and host is not but:
+        if not reached.done() and host is not excluded:
             host.record_event(f"failpoint {name}")
             reached.set_result(host)
             action(host)
@@ -121,11 +124,13 @@ async def _wait_for_first_start(cluster: TelemetryCluster) -> None:
     """Waits until every member votes in every group. A new group needs all three members to reach that state."""
 
     async def has_started() -> bool:
-        services = [cluster.services.get(host.name) for host in cluster.members]
-        return all(
-            service is not None and not any(group.core.recovery_status for group in service.host.raft.groups.values())
-            for service in services
-        )
+        for host in cluster.members:
+            service = cluster.services.get(host.name)
+            if service is None:
+                return False
+            if any(group.core.recovery_status for group in service.host.raft.groups.values()):
+                return False
+        return True
 
     async with liveness_deadline(cluster.world, STEP_S_MAX, "the members do not start"):
         await poll_until(has_started)
@@ -149,7 +154,8 @@ async def _wait_for_compaction(cluster: TelemetryCluster, lagging: SimHost) -> N
 
 
 async def _wait_for_catch_up(cluster: TelemetryCluster, host: SimHost) -> None:
-    target = _applied_indexes(cluster, next(other for other in cluster.members if other is not host))
+    peer = next(other for other in cluster.members if other is not host)
+    target = _applied_indexes(cluster, peer)
 
     async def has_caught_up() -> bool:
         applied = _applied_indexes(cluster, host)

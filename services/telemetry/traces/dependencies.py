@@ -35,6 +35,11 @@ _SPAN = np.dtype(
         ("is_error", "?"),
     ]
 )
+"""The columns of a span that the join needs.
+
+`key` and `parent_key` combine the trace's hash with a span ID. `service` and `backend` are numbers of service names.
+`partition` comes from the trace's hash, so all spans of a trace are in one partition.
+"""
 _NO_BACKEND = -1
 _CLIENT_SIDE, _NO_SIDE, _SERVER_SIDE = range(3)
 _SIDES: dict[int, int] = {Span.SPAN_KIND_CLIENT: _CLIENT_SIDE, Span.SPAN_KIND_SERVER: _SERVER_SIDE}
@@ -60,14 +65,18 @@ async def find_dependencies(
         part = _sort_distinct_spans(spans[partition_numbers == partition])
         parents, is_call = _find_parent_spans(part)
         # An edge has the parent's service in its upper 32 bits, and the child's in its lower ones.
-        edges = part["service"][parents].astype(np.int64) << 32 | part["service"]
         span_services = part["service"].astype(np.int64)
+        service_edges = (span_services[parents] << 32) | span_services
         backends = part["backend"].astype(np.int64)
         is_inbound = part["is_from_backend"]
-        backend_edges = np.where(is_inbound, backends << 32 | span_services, span_services << 32 | backends)
-        for candidates, exists in ((edges, is_call & ~is_inbound), (backend_edges, backends != _NO_BACKEND)):
-            calls.update(candidates[exists].tolist())
-            errors.update(candidates[exists & part["is_error"]].tolist())
+        inbound_edges = (backends << 32) | span_services
+        outbound_edges = (span_services << 32) | backends
+        backend_edges = np.where(is_inbound, inbound_edges, outbound_edges)
+        has_service_edge = is_call & ~is_inbound
+        has_backend_edge = backends != _NO_BACKEND
+        for edges, exists in ((service_edges, has_service_edge), (backend_edges, has_backend_edge)):
+            calls.update(edges[exists].tolist())
+            errors.update(edges[exists & part["is_error"]].tolist())
         await scanner.pacer.record_work(len(part))
         if len(calls) > DEPENDENCIES_MAX:
             scanner.add_warning(
@@ -75,20 +84,24 @@ async def find_dependencies(
             )
             break
     names = list(services)
-    return [
-        pb.Dependency(
-            parent=names[edge >> 32], child=names[edge & 0xFFFFFFFF], call_count=count, error_count=errors[edge]
+    dependencies = []
+    for edge, count in calls.most_common(DEPENDENCIES_MAX):
+        parent, child = divmod(edge, 1 << 32)
+        dependencies.append(
+            pb.Dependency(parent=names[parent], child=names[child], call_count=count, error_count=errors[edge])
         )
-        for edge, count in calls.most_common(DEPENDENCIES_MAX)
-    ]
+    return dependencies
 
 
 def _sort_distinct_spans(spans: Rows) -> Rows:
     """Sorts spans by key, with the client side of a shared ID first and the server side last, and removes copies."""
     spans = spans[np.argsort(spans["key"])]
-    if not (spans["key"][1:] == spans["key"][:-1]).any():
+    has_repeated_keys = (spans["key"][1:] == spans["key"][:-1]).any()
+    if not has_repeated_keys:
         return spans
-    spans = spans[np.lexsort([spans[name] for name in ("is_error", "parent_key", "time_ns", "service", "side", "key")])]
+    # `np.lexsort` sorts by the last column first.
+    columns = [spans[name] for name in ("is_error", "parent_key", "time_ns", "service", "side", "key")]
+    spans = spans[np.lexsort(columns)]
     is_first: NDArray[np.bool_] = np.append(True, spans[1:] != spans[:-1])
     return spans[is_first]
 
@@ -104,9 +117,12 @@ def _find_parent_spans(spans: Rows) -> tuple[NDArray[np.intp], NDArray[np.bool_]
     services = spans["service"]
     parents = np.searchsorted(keys, parent_keys, "right") - 1
     is_call = keys[parents] == parent_keys
-    if (keys[1:] == keys[:-1]).any():
+    has_repeated_keys = (keys[1:] == keys[:-1]).any()
+    if has_repeated_keys:
+        # A salted key identifies a span ID within one service.
         salts = services * _SERVICE_MULTIPLIER
-        is_call &= ~np.isin(parent_keys ^ salts, keys ^ salts)
+        has_parent_in_service = np.isin(parent_keys ^ salts, keys ^ salts)
+        is_call &= ~has_parent_in_service
         firsts = np.searchsorted(keys, keys)
         is_shared = (spans["side"] == _SERVER_SIDE) & (spans["side"][firsts] == _CLIENT_SIDE)
         parents = np.where(is_shared, firsts, parents)
@@ -121,18 +137,20 @@ async def _load_spans(scanner: BatchScanner, where: Filter, services: dict[str, 
     batch_count = 0
     parsed = 0
     async with aclosing(scanner.batches(where)) as batches:
-        async for batch, numbers in batches:
+        async for batch, row_numbers in batches:
             batch_count += 1
-            if count + len(numbers) > SPANS_MAX or batch_count > BATCHES_MAX:
+            if count + len(row_numbers) > SPANS_MAX or batch_count > BATCHES_MAX:
                 scanner.add_warning(f"only the newest {count} spans were counted")
                 break
-            rows = batch.rows[numbers]
-            part = spans[count : count + len(numbers)]
+            rows = batch.rows[row_numbers]
+            part = spans[count : count + len(row_numbers)]
             hashes = hash_rows(rows)
-            table = np.array([services.setdefault(service, len(services)) for service, _, _ in batch.header.operations])
+            service_numbers = np.array(
+                [services.setdefault(service, len(services)) for service, _, _ in batch.header.operations]
+            )
             part["key"] = hashes ^ rows["span_id"]
             part["parent_key"] = hashes ^ rows["parent_id"]
-            part["service"] = table[rows["operation"]]
+            part["service"] = service_numbers[rows["operation"]]
             part["partition"] = hashes >> np.uint64(56)
             sides = np.array([_SIDES.get(kind, _NO_SIDE) for _, _, kind in batch.header.operations])
             part["side"] = sides[rows["operation"]]
@@ -154,12 +172,13 @@ async def _mark_backends(scanner: BatchScanner, batch: Batch, rows: Rows, spans:
     candidates = np.flatnonzero(is_candidate[rows["operation"]])
     if not len(candidates):
         return 0
-    data = batch.payload[1]
+    _, data = batch.payload
     parsed = 0
     await scanner.pacer.record_work(len(data) // 300)
     if not may_use_backend(data):
         return 0
-    for row, (start, size) in zip(candidates.tolist(), rows[candidates][["offset", "size"]].tolist(), strict=True):
+    extents = rows[candidates][["offset", "size"]].tolist()
+    for row, (start, size) in zip(candidates.tolist(), extents, strict=True):
         encoded = data[start : start + size]
         if may_use_backend(encoded):
             parsed += 1

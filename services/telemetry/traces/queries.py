@@ -30,49 +30,51 @@ async def find_trace_ids(
 
     If there are `limit` of them, it also returns the value of `before` for the next page.
     """
-    found: dict[bytes, int] = {}
+    positions: dict[bytes, int] = {}
     end = before
-    while len(found) < limit:
+    while len(positions) < limit:
         candidates = await _find_last_positions(scanner, where, limit, end)
         is_exhausted = len(candidates) < limit
         end = min(candidates.values(), default=0)
         if before is not None and candidates:
             # A trace with a later matching span is on an earlier page.
             later = replace(where, trace_ids=list(candidates))
-            for trace_id in (await find_later_trace_ids(scanner, later, limit, before - 1))[0]:
+            already_listed, _ = await find_later_trace_ids(scanner, later, limit, before - 1)
+            for trace_id in already_listed:
                 del candidates[trace_id]
         for trace_id, position in candidates.items():
-            found.setdefault(trace_id, position)
+            positions.setdefault(trace_id, position)
         if is_exhausted:
             break
-    page = list(found)[:limit]
-    return page, found[page[-1]] if len(page) == limit else None
+    page = list(positions)[:limit]
+    next_before = positions[page[-1]] if len(page) == limit else None
+    return page, next_before
 
 
 async def _find_last_positions(
     scanner: BatchScanner, where: Filter, limit: int, before: int | None
 ) -> dict[bytes, int]:
     """Returns the position of the last matching span of up to `limit` traces, newest first."""
-    found: dict[bytes, int] = {}
+    positions: dict[bytes, int] = {}
     async with aclosing(scanner.records(where, before=before, with_data=False)) as records:
         async for record in records:
-            found.setdefault(record.trace_id.to_bytes(16, "big"), record.position)
-            if len(found) == limit:
+            positions.setdefault(record.trace_id.to_bytes(16, "big"), record.position)
+            if len(positions) == limit:
                 break
-    return found
+    return positions
 
 
 async def find_later_trace_ids(scanner: BatchScanner, where: Filter, limit: int, after: int) -> tuple[list[bytes], int]:
     """Returns the IDs of the traces with a matching span after a position, and the position at which to continue."""
-    found: dict[int, None] = {}
+    trace_ids: dict[int, None] = {}
     position = max(scanner.last_position, after)
     async with aclosing(scanner.records(where, after, with_data=False)) as records:
         async for record in records:
-            if len(found) == limit and record.trace_id not in found:
+            if len(trace_ids) == limit and record.trace_id not in trace_ids:
                 position = record.position - 1
                 break
-            found[record.trace_id] = None
-    return [trace_id.to_bytes(16, "big") for trace_id in found], position
+            trace_ids[record.trace_id] = None
+    return [trace_id.to_bytes(16, "big") for trace_id in trace_ids], position
 
 
 async def load_traces(scanner: BatchScanner, trace_ids: Sequence[bytes], *, with_data: bool) -> list[list[Record]]:
@@ -83,7 +85,8 @@ async def load_traces(scanner: BatchScanner, trace_ids: Sequence[bytes], *, with
     if with_repeated_ids:
         # Only these traces need their payloads decompressed, to distinguish copies from different spans.
         repeated = [trace_id.to_bytes(16, "big") for trace_id in sorted(with_repeated_ids)]
-        traces |= (await _collect_spans(scanner, repeated, read_data=True, keep_data=False))[0]
+        reloaded, _ = await _collect_spans(scanner, repeated, read_data=True, keep_data=False)
+        traces |= reloaded
     ordered = []
     for spans in traces.values():
         ordered.append(sorted(spans.values(), key=lambda span: (span.time_ns, -span.duration_ns)))
@@ -104,19 +107,21 @@ async def _collect_spans(
     count = 0
     size = 0
     async with aclosing(scanner.records(Filter(trace_ids=trace_ids), with_data=read_data)) as records:
-        async for found in records:
-            spans = traces.setdefault(found.trace_id, {})
-            key = (found.span_id, hash((found.data, found.origin)))
+        async for scanned in records:
+            spans = traces.setdefault(scanned.trace_id, {})
+            key = (scanned.span_id, hash((scanned.data, scanned.origin)))
             if key in spans:
                 if not read_data:
-                    with_repeated_ids.add(found.trace_id)
+                    with_repeated_ids.add(scanned.trace_id)
                 continue
             if len(spans) == TRACE_SPANS_MAX:
                 scanner.add_warning(f"a trace has more than {TRACE_SPANS_MAX} spans; the oldest are omitted")
                 continue
-            record = found._replace(origin=NO_ORIGIN, data=b"") if read_data and not keep_data else found
-            own = record.origin.resource
-            if (resource := shared.setdefault(own, own)) is not own:
+            record = scanned
+            if read_data and not keep_data:
+                record = record._replace(origin=NO_ORIGIN, data=b"")
+            resource = shared.setdefault(record.origin.resource, record.origin.resource)
+            if resource is not record.origin.resource:
                 record = record._replace(origin=record.origin._replace(resource=resource))
             spans[key] = record
             count += 1
@@ -133,14 +138,16 @@ async def _collect_spans(
 def summarize_trace(spans: Sequence[Record]) -> pb.TraceSummary:
     """Returns the summary of a trace whose spans are ordered by start time."""
     root = next((span for span in spans if not span.parent_id), spans[0])
+    start_ns = spans[0].time_ns
+    end_ns = max(span.time_ns + span.duration_ns for span in spans)
     return pb.TraceSummary(
         trace_id=f"{root.trace_id:032x}",
         service=root.service,
         name=root.name,
-        start_ns=spans[0].time_ns,
-        duration_ns=min(TIME_NS_MAX, max(span.time_ns + span.duration_ns for span in spans) - spans[0].time_ns),
+        start_ns=start_ns,
+        duration_ns=min(TIME_NS_MAX, end_ns - start_ns),
         span_count=len(spans),
-        error_count=sum(span.level == ERROR_STATUS for span in spans),
+        error_count=sum(1 for span in spans if span.level == ERROR_STATUS),
         services=sorted({span.service for span in spans}),
     )
 

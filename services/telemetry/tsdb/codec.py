@@ -43,9 +43,12 @@ def pack_columns(columns: Sequence[Column]) -> bytes:
     """Compresses columns of integers. Values near zero compress best."""
     packed = []
     for column in columns:
-        zigzag = (column << 1 ^ column >> 63).astype("<i8", copy=False)
-        width = (int(zigzag.view("<u8").max(initial=0)).bit_length() + 7) // 8
-        packed.append((len(column), zigzag.view(np.uint8).reshape(-1, 8)[:, :width].T.tobytes()))
+        zigzag = ((column << 1) ^ (column >> 63)).astype("<i8", copy=False)
+        largest = int(zigzag.view("<u8").max(initial=0))
+        width_bytes = (largest.bit_length() + 7) // 8
+        # Plane `i` has byte `i` of every integer. The planes above the width are all zero, and are omitted.
+        planes = zigzag.view(np.uint8).reshape(-1, 8)[:, :width_bytes].T
+        packed.append((len(column), planes.tobytes()))
     return VERSION + _compressor.compress(msgspec.msgpack.encode(packed))
 
 
@@ -54,10 +57,12 @@ def unpack_columns(data: bytes) -> list[Column]:
     columns = []
     for count, planes in _decode_planes(_decompressor.decompress(strip_version(data))):
         matrix = np.zeros((count, 8), np.uint8)
-        for number, plane in enumerate(np.frombuffer(planes, np.uint8).reshape(-1, count) if planes else ()):
-            matrix[:, number] = plane
+        if planes:
+            for number, plane in enumerate(np.frombuffer(planes, np.uint8).reshape(-1, count)):
+                matrix[:, number] = plane
         zigzag = matrix.reshape(-1).view("<u8")
-        columns.append((zigzag >> 1).view(np.int64) ^ -(zigzag & 1).view(np.int64))
+        sign_masks = -(zigzag & 1).view(np.int64)
+        columns.append((zigzag >> 1).view(np.int64) ^ sign_masks)
     return columns
 
 
@@ -76,37 +81,51 @@ def encode_page(run: Run) -> bytes:
     encodings, integers = _choose_encodings(run.bits, starts, counts)
     changes = delta_encode(integers)
     sample_encodings = np.repeat(encodings, counts)
-    sample_encodings[starts] = _CONSTANT
-    xors = (integers ^ np.roll(integers, 1))[sample_encodings == _XOR]
-    values = [encodings, integers[starts], changes[sample_encodings >= _FIRST_SCALED], xors]
+    sample_encodings[starts] = _CONSTANT  # The first value of each series is stored in its own column.
+    previous = np.roll(integers, 1)
+    xors = (integers ^ previous)[sample_encodings == _XOR]
+    scaled_changes = changes[sample_encodings >= _FIRST_SCALED]
+    values = [encodings, integers[starts], scaled_changes, xors]
     return pack_columns([delta_encode(run.ids), *_encode_times(run.times_ms, offsets), *values])
 
 
 def decode_page(data: bytes) -> Run:
     """Decodes a page of samples that `encode_page` encoded."""
-    ids, time_rows, row_counts, first_times, steps, encodings, firsts, changes, xors = unpack_columns(data)
-    row_starts = np.cumsum(row_counts) - row_counts
-    row_times = _cumsum_per_row(_cumsum_per_row(steps, row_starts, row_counts), row_starts, row_counts)
-    counts = row_counts[time_rows]
-    keys = row_times[expand_ranges(row_starts[time_rows], counts)]
-    keys += np.repeat(np.arange(len(ids)) << TIME_BITS | np.cumsum(first_times)[time_rows], counts)
+    id_deltas, time_rows, row_counts, first_times, steps, encodings, firsts, changes, xors = unpack_columns(data)
 
+    # A row is a distinct sequence of times, and `time_rows` has the row of each series.
+    row_starts = np.cumsum(row_counts) - row_counts
+    intervals_ms = _cumsum_per_row(steps, row_starts, row_counts)
+    elapsed_ms = _cumsum_per_row(intervals_ms, row_starts, row_counts)
+    counts = row_counts[time_rows]
+    # A sample's key is the position of its series, followed by TIME_BITS bits of time.
+    first_times_ms = np.cumsum(first_times)[time_rows]
+    first_keys = (np.arange(len(id_deltas)) << TIME_BITS) | first_times_ms
+    keys = elapsed_ms[expand_ranges(row_starts[time_rows], counts)]
+    keys += np.repeat(first_keys, counts)
+
+    # Each sample starts as the first value of its series, which is already correct for a constant series.
     starts = np.cumsum(counts) - counts
     bits = np.repeat(firsts, counts)
-    scaled = encodings >= _FIRST_SCALED
-    if scaled.any():
-        lengths = counts[scaled] - 1
-        integers = _cumsum_per_row(changes, np.cumsum(lengths) - lengths, lengths) + np.repeat(firsts[scaled], lengths)
-        scales = _SCALES[encodings[scaled]]
-        bits[starts[scaled]] = (firsts[scaled] / scales).view(np.int64)
-        bits[expand_ranges(starts[scaled] + 1, lengths)] = (integers / np.repeat(scales, lengths)).view(np.int64)
-    xored = encodings == _XOR
-    if xored.any():
-        lengths = counts[xored] - 1
+    is_scaled = encodings >= _FIRST_SCALED
+    if is_scaled.any():
+        lengths = counts[is_scaled] - 1
+        change_starts = np.cumsum(lengths) - lengths
+        integers = _cumsum_per_row(changes, change_starts, lengths) + np.repeat(firsts[is_scaled], lengths)
+        scales = _SCALES[encodings[is_scaled]]
+        later_samples = expand_ranges(starts[is_scaled] + 1, lengths)
+        bits[starts[is_scaled]] = (firsts[is_scaled] / scales).view(np.int64)
+        bits[later_samples] = (integers / np.repeat(scales, lengths)).view(np.int64)
+    is_xored = encodings == _XOR
+    if is_xored.any():
+        lengths = counts[is_xored] - 1
+        xor_starts = np.cumsum(lengths) - lengths
+        # The running XOR spans all series, so the part from earlier series is removed from each.
         totals = np.bitwise_xor.accumulate(xors)
-        first = np.cumsum(lengths) - lengths
-        bits[expand_ranges(starts[xored] + 1, lengths)] ^= totals ^ np.repeat(totals[first] ^ xors[first], lengths)
-    return Run(np.cumsum(ids), keys, bits)
+        earlier_totals = totals[xor_starts] ^ xors[xor_starts]
+        later_samples = expand_ranges(starts[is_xored] + 1, lengths)
+        bits[later_samples] ^= totals ^ np.repeat(earlier_totals, lengths)
+    return Run(np.cumsum(id_deltas), keys, bits)
 
 
 def _encode_times(times_ms: Column, offsets: Column) -> list[Column]:
@@ -138,7 +157,8 @@ def _choose_encodings(bits: Column, starts: Column, counts: Column) -> tuple[Col
         with np.errstate(all="ignore"):
             rounded = np.rint(bits.view(np.float64) * _SCALES[encoding])
             scaled = np.where(np.abs(rounded) <= _INTEGER_MAX, rounded, 0).astype(np.int64)
-        is_exact = np.logical_and.reduceat((scaled / _SCALES[encoding]).view(np.int64) == bits, starts) & undecided
+        round_trips = (scaled / _SCALES[encoding]).view(np.int64) == bits
+        is_exact = np.logical_and.reduceat(round_trips, starts) & undecided
         encodings[is_exact] = encoding
         integers = np.where(np.repeat(is_exact, counts), scaled, integers)
     return encodings, integers
@@ -147,5 +167,6 @@ def _choose_encodings(bits: Column, starts: Column, counts: Column) -> tuple[Col
 def _cumsum_per_row(column: Column, starts: Column, counts: Column) -> Column:
     """Returns the cumulative sums within each row. No row may be empty."""
     totals = np.cumsum(column)
-    totals -= np.repeat(totals[starts] - column[starts], counts)
+    earlier_totals = totals[starts] - column[starts]
+    totals -= np.repeat(earlier_totals, counts)
     return totals

@@ -86,27 +86,28 @@ class AppendSamples(Command[TsdbState, dict[int, str]], tag="TsdbAppend"):
         assigned = []
         for position, labels in enumerate(self.new_series):
             series_id = state.series.ids.get(labels, 0)
-            if not series_id and (reason := self.limits.error(state, metric_name(labels))):
-                rejected[position] = reason
-            elif not series_id:
-                series_id = state.manifest.next_id
-                state.manifest.next_id += 1
-                state.series.add(series_id, make_labels(labels))
-                state.mark_series_active({series_id})
-                state.put(record_key(records.SERIES, series_id), encode_record(labels))
+            if not series_id:
+                reason = self.limits.error(state, metric_name(labels))
+                if reason:
+                    rejected[position] = reason
+                else:
+                    series_id = _create_series(state, labels)
             assigned.append(series_id)
         if assigned:
-            state.manifest.sealed_ms = state.manifest.sealed_ms or self.now_ms
+            if not state.manifest.sealed_ms:
+                state.manifest.sealed_ms = self.now_ms
             state.save_manifest()
         written: dict[int, RecentDeltas] = {}
         computed = self._increments_to_totals(state, assigned, rejected, written)
-        computed += self._store_histograms(state, assigned, rejected, written) if self.histograms else ()
+        if self.histograms:
+            computed += self._store_histograms(state, assigned, rejected, written)
         batch = StoredBatch(self.columns, assigned, computed)
         state.put(record_key(records.BATCH, state.sequence), encode_record(batch))
         state.load_batch(state.sequence, batch)
         for name, description in self.descriptions:
             if should_store_metadata(state, name, description):
-                state.descriptions[name] = [*state.descriptions.get(name, ()), description][-DESCRIPTIONS_MAX:]
+                descriptions = [*state.descriptions.get(name, ()), description]
+                state.descriptions[name] = descriptions[-DESCRIPTIONS_MAX:]
                 state.put(records.DESCRIPTIONS + name.encode(), encode_record(state.descriptions[name]))
         return rejected
 
@@ -149,7 +150,8 @@ class AppendSamples(Command[TsdbState, dict[int, str]], tag="TsdbAppend"):
                 continue
             if total is not None:
                 total_ms, _ = total
-                samples.append((series_id, total_ms, add_histogram_delta(state, series_id, histogram, totals)))
+                total_histogram = add_histogram_delta(state, series_id, histogram, totals)
+                samples.append((series_id, total_ms, total_histogram))
         numbers = state.histograms.append([histogram for _, _, histogram in samples], self.now_ms)
         references = to_references(numbers).tolist()
         return [(series_id, time_ms, value) for (series_id, time_ms, _), value in zip(samples, references, strict=True)]
@@ -181,8 +183,10 @@ class DropQueueRecords(Command[TsdbState, None], tag="TsdbDropQueueRecords"):
 
 def should_store_metadata(state: TsdbState, name: str, description: FamilyMetadata) -> bool:
     """Returns whether a metric family's metadata (type, help, unit) is new and within the family limit."""
-    known = state.descriptions.get(name)
-    return len(state.descriptions) < FAMILIES_MAX if known is None else description not in known
+    stored = state.descriptions.get(name)
+    if stored is None:
+        return len(state.descriptions) < FAMILIES_MAX
+    return description not in stored
 
 
 class Claim(NamedTuple):
@@ -204,10 +208,11 @@ class ClaimSeries(Command[TsdbState, bool], tag="TsdbClaimSeries"):
     def apply(self, state: TsdbState) -> bool:
         is_granted = True
         for series, owner, replaced in self.claims:
-            current = {state.owners[labels].stream for labels in series if labels in state.owners}
-            if not current <= {owner.stream, *replaced}:
+            current_streams = {state.owners[labels].stream for labels in series if labels in state.owners}
+            has_other_owner = not current_streams.issubset({owner.stream, *replaced})
+            if has_other_owner:
                 is_granted = False
-            elif current or len(state.owners) < self.owners_max:
+            elif current_streams or len(state.owners) < self.owners_max:
                 for labels in series:
                     state.owners[make_labels(labels)] = owner
                     state.put(owner_key(labels), encode_record((labels, owner)))
@@ -223,13 +228,16 @@ class BeginBlock(Command[TsdbState, int], tag="TsdbBeginBlock"):
     def apply(self, state: TsdbState) -> int:
         manifest = state.manifest
         if abandoned := manifest.pending_block:
-            for key, _ in state.scan(record_key(records.PAGE, abandoned), record_key(records.PAGE, abandoned + 1)):
+            first_key = record_key(records.PAGE, abandoned)
+            end_key = record_key(records.PAGE, abandoned + 1)
+            for key, _ in state.scan(first_key, end_key):
                 state.delete(key)
         manifest.pending_block = state.sequence
         if self.freeze and not manifest.frozen_index:
             manifest.frozen_index = state.sequence
             manifest.sealed_ms = self.now_ms
-            state.frozen, state.head = state.head, Head()
+            state.frozen = state.head
+            state.head = Head()
             state.set_frozen_series_ids(state.frozen.ids)
         state.save_manifest()
         return state.sequence
@@ -260,7 +268,8 @@ class CommitBlock(Command[TsdbState, None], tag="TsdbCommitBlock"):
         block = self.block
         manifest = state.manifest
         _require_pending_block(state, block.id)
-        if not {block.id for block in state.blocks}.issuperset(self.sources):
+        stored_ids = {stored.id for stored in state.blocks}
+        if not stored_ids.issuperset(self.sources):
             raise CommandRefused("Superseded", "a source block was deleted")
         if self.sources:
             _delete_blocks(state, self.sources)
@@ -293,10 +302,12 @@ class DeleteBlocks(Command[TsdbState, None], tag="TsdbDeleteBlocks"):
     def apply(self, state: TsdbState) -> Steps[None]:
         yield from _delete_unused_owners(state)
         unused = state.series.all_ids()
-        unused = unused[~np.isin(unused, np.fromiter(state.head.ids | state.frozen.ids, np.int64))]
+        unsealed_ids = np.fromiter(state.head.ids | state.frozen.ids, np.int64)
+        unused = unused[~np.isin(unused, unsealed_ids)]
         for block in reversed(state.blocks):
             if len(unused) and block.id not in self.block_ids:
-                unused = unused[~np.isin(unused, state.read_series_ids(record_key(records.BLOCK_IDS, block.id)))]
+                ids_in_block = state.read_series_ids(record_key(records.BLOCK_IDS, block.id))
+                unused = unused[~np.isin(unused, ids_in_block)]
                 yield
         if len(unused):
             yield from _delete_series(state, unused)
@@ -311,6 +322,16 @@ class SetTargets(Command[TsdbState, None], tag="TsdbSetTargets"):
     def apply(self, state: TsdbState) -> None:
         state.targets = self.targets
         state.put(records.TARGETS, encode_record(self.targets))
+
+
+def _create_series(state: TsdbState, labels: Labels) -> int:
+    """Stores a new, active series, and returns its ID. The caller must save the manifest."""
+    series_id = state.manifest.next_id
+    state.manifest.next_id += 1
+    state.series.add(series_id, make_labels(labels))
+    state.mark_series_active({series_id})
+    state.put(record_key(records.SERIES, series_id), encode_record(labels))
+    return series_id
 
 
 def _require_pending_block(state: TsdbState, block_id: int) -> None:
@@ -351,7 +372,8 @@ def _delete_series(state: TsdbState, ids: Column) -> Steps[None]:
         yield
     yield from state.series.remove(ids.tolist())
     previous_ids = state.read_series_ids(records.PREVIOUS_IDS)
-    state.put(records.PREVIOUS_IDS, compress_series_ids(previous_ids[~np.isin(previous_ids, ids)].tolist()))
+    remaining_ids = previous_ids[~np.isin(previous_ids, ids)]
+    state.put(records.PREVIOUS_IDS, compress_series_ids(remaining_ids.tolist()))
     names = state.series.postings.get(NAME_LABEL, {})
     for count, family in enumerate([*state.descriptions]):
         if count % REMOVALS_PER_STEP == 0:

@@ -20,7 +20,7 @@ TRACE_LABELS = ("span_id", "trace_id")
 QUERY_EXEMPLARS_MAX = 20_000
 BARRIER_TIMEOUT_S = 2.0
 REMEMBERED_MAX = 100_000
-"""The number of written exemplars that a process remembers. Exporters and targets repeat theirs until it changes."""
+"""The number of written exemplars that a process remembers. Exporters and targets resend an unchanged exemplar."""
 _EXEMPLAR_BYTES = 256
 """The size that an exemplar counts for in a command, besides its labels."""
 _EXEMPLAR_COST_US = 5
@@ -45,21 +45,23 @@ class ExemplarStore:
         items = list[_Item]()
         pacer = CooperativeYielder()
         newest_ms = int(self._clock.wall_s() * 1000) + AHEAD_MS_MAX
-        is_current = False
+        has_passed_barrier = False
         for series, exemplar in exemplars:
             await pacer.record_work(_EXEMPLAR_COST_US)
             if _is_oversized(exemplar.labels):
-                exemplar = exemplar._replace(labels=tuple(p for p in exemplar.labels if p[0] in TRACE_LABELS))  # noqa: PLW2901
+                trace_labels = tuple((name, value) for name, value in exemplar.labels if name in TRACE_LABELS)
+                exemplar = exemplar._replace(labels=trace_labels)  # noqa: PLW2901
                 limits = f"{EXEMPLAR_LABELS_MAX} labels or {EXEMPLAR_LABEL_BYTES_MAX} bytes"
                 if not exemplar.labels or _is_oversized(exemplar.labels):
                     result.reject("too_large", f"an exemplar exceeds {limits}")
                     continue
                 result.reject("labels_removed", f"an exemplar exceeds {limits}, and keeps only its trace and span IDs")
-            if not is_current and series not in self._shard.state.series.ids:
+            if not has_passed_barrier and series not in self._shard.state.series.ids:
                 # Another member may have just created the series.
                 await self._shard.replica.read_barrier(timeout_s=BARRIER_TIMEOUT_S)
-                is_current = True
-            if (series_id := self._shard.state.series.ids.get(series)) is None:
+                has_passed_barrier = True
+            series_id = self._shard.state.series.ids.get(series)
+            if series_id is None:
                 result.reject("unknown_series", "the series of an exemplar has no samples")
             elif not 0 <= exemplar.time_ms <= newest_ms:
                 result.reject("invalid_time", f"an exemplar is before 1970 or over {AHEAD_MS_MAX // 1000} s ahead")
@@ -84,7 +86,7 @@ class ExemplarStore:
         """
         if not ids:
             return {}, True
-        found: dict[Labels, list[Exemplar]] = {}
+        by_series: dict[Labels, list[Exemplar]] = {}
         seen = set[bytes]()
         pacer = CooperativeYielder()
         totals = self._shard.state.exemplars.totals
@@ -104,11 +106,11 @@ class ExemplarStore:
                 if not labels or digest in seen:
                     continue
                 if len(seen) == QUERY_EXEMPLARS_MAX:
-                    return found, False
+                    return by_series, False
                 seen.add(digest)
-                found.setdefault(labels, []).append(exemplar)
+                by_series.setdefault(labels, []).append(exemplar)
             await pacer.record_work(_RECORD_COST_US + _EXEMPLAR_COST_US * len(items))
-        return found, True
+        return by_series, True
 
 
 def _is_oversized(labels: Labels) -> bool:
@@ -116,4 +118,5 @@ def _is_oversized(labels: Labels) -> bool:
 
 
 def _size_bytes(item: _Item) -> int:
-    return _EXEMPLAR_BYTES + labels_size_bytes(item[1].labels)
+    _, exemplar = item
+    return _EXEMPLAR_BYTES + labels_size_bytes(exemplar.labels)

@@ -64,7 +64,8 @@ class LabelIndex:
             cost += 1 + len(values[value]) // _POSTINGS_PER_REMOVAL
             if len(removed_ids) < len(values[value]):
                 posting = np.frombuffer(values[value], np.int64)
-                values[value] = array("q", np.delete(posting, np.searchsorted(posting, removed_ids)).tobytes())
+                remaining = np.delete(posting, np.searchsorted(posting, removed_ids))
+                values[value] = array("q", remaining.tobytes())
                 cost += 4 + len(removed_ids) // 20
             else:
                 del values[value]
@@ -81,8 +82,10 @@ class LabelIndex:
     def match(self, matchers: Sequence[Matcher]) -> Steps[Column]:
         """Returns the ascending IDs of the series that satisfy all matchers. Raises ValueError for a bad pattern."""
         last_id = next(reversed(self.labels), 0)
-        result: Column | None = None
-        for name, operator, text in sorted(matchers, key=lambda matcher: matcher.operator != "=" or not matcher.value):
+        result: Column | None = None  # None stands for all series.
+        # Equality matchers with a value come first, because their posting lists avoid a list of all series.
+        ordered = sorted(matchers, key=lambda matcher: matcher.operator != "=" or not matcher.value)
+        for name, operator, text in ordered:
             # A series without the label behaves like the empty value, so list the values that behave differently.
             if operator in ("=", "!="):
                 matches_empty = not text
@@ -90,8 +93,11 @@ class LabelIndex:
             else:
                 matches_empty, values = yield from self._match_values(name, text)
             postings = self.postings.get(name, {})
-            ids = np.frombuffer(b"".join([postings[value] for value in values if value in postings]), np.int64)
-            is_excluded = matches_empty == (operator in ("=", "=~"))
+            posting_lists = [postings[value] for value in values if value in postings]
+            ids = np.frombuffer(b"".join(posting_lists), np.int64)
+            # If the matcher accepts the empty value, `ids` are the series that it rejects.
+            is_negated = operator in ("!=", "!~")
+            is_excluded = not matches_empty if is_negated else matches_empty
             if result is None and not is_excluded:
                 result = np.sort(ids)
             else:

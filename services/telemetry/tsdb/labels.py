@@ -12,6 +12,7 @@ CACHE_BYTES_MAX = 64 << 20
 _CACHE_ENTRY_BYTES = 256
 _PAIR_BYTES = 160
 """The object headers of a label pair that is not shared with an earlier series."""
+_INTERNED_CHARACTERS_LIMIT = 256
 
 
 @lru_cache(maxsize=1 << 15)
@@ -21,7 +22,13 @@ def _intern_label_pair(pair: tuple[str, str]) -> tuple[str, str]:
 
 def make_labels(pairs: Iterable[tuple[str, str]]) -> Labels:
     """Sorts labels and drops those with empty values. Short pairs share their memory with other series."""
-    return tuple([_intern_label_pair(p) if len(p[0]) + len(p[1]) < 256 else p for p in sorted(pairs) if p[1]])
+    labels = []
+    for pair in sorted(pairs):
+        name, value = pair
+        if value:
+            is_short = len(name) + len(value) < _INTERNED_CHARACTERS_LIMIT
+            labels.append(_intern_label_pair(pair) if is_short else pair)
+    return tuple(labels)
 
 
 def metric_name(labels: Labels) -> str:

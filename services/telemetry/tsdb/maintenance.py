@@ -72,8 +72,10 @@ class Maintenance:
             await wait_for_event(self.wakeup, CHECK_INTERVAL_S)
             self.wakeup.clear()
             try:
-                while self._shard.replica.leadership.is_self and await self.step():
-                    pass
+                while self._shard.replica.leadership.is_self:
+                    has_worked = await self.step()
+                    if not has_worked:
+                        break
             except (ReplicaError, CommandRefused, BlockDeleted) as error:
                 _log.info("time-series maintenance was interrupted and will be retried", extra={"error": repr(error)})
 
@@ -112,24 +114,27 @@ class Maintenance:
         now_ms = int(self._retention_clock.wall_s() * 1000)
         longest_s = max(config.retention_s, config.downsampled_retention_s)
         bytes_max = config.retention_bytes
-        return DropQueueRecords(
-            state.histograms.first_to_keep(now_ms - longest_s * 1000, bytes_max),
-            state.exemplars.first_to_keep(now_ms - config.retention_s * 1000, bytes_max // EXEMPLAR_BYTES_DIVISOR),
-        )
+        first_histogram = state.histograms.first_to_keep(now_ms - longest_s * 1000, bytes_max)
+        exemplar_bytes_max = bytes_max // EXEMPLAR_BYTES_DIVISOR
+        first_exemplar = state.exemplars.first_to_keep(now_ms - config.retention_s * 1000, exemplar_bytes_max)
+        return DropQueueRecords(first_histogram, first_exemplar)
 
     def _blocks_to_delete(self, state: TsdbState) -> list[Block]:
         config = self._config
         blocks = state.blocks
-        cutoff_ms = (self._retention_clock.wall_s() - max(config.retention_s, config.downsampled_retention_s)) * 1000
+        longest_s = max(config.retention_s, config.downsampled_retention_s)
+        cutoff_ms = (self._retention_clock.wall_s() - longest_s) * 1000
         if expired := [block for block in blocks if block.end_ms < cutoff_ms]:
             return expired
         series_max = config.retained_series_max * RETAINED_SERIES_SHARE
-        if len(state.series.ids) > series_max > len(state.active):
+        # Deleting blocks removes only inactive series, so it cannot help if the active ones reach the limit.
+        if len(state.series.ids) > series_max and len(state.active) < series_max:
             return blocks[:1]
         if sum(block.size_bytes for block in blocks) > config.retention_bytes:
             # Downsampled blocks may use a quarter of the space. Below that, downsampling frees the space instead.
             downsampled_bytes = sum(block.size_bytes for block in blocks if block.is_downsampled)
-            if config.downsampled_retention_s <= config.retention_s or downsampled_bytes > config.retention_bytes / 4:
+            is_downsampling_off = config.downsampled_retention_s <= config.retention_s
+            if is_downsampling_off or downsampled_bytes > config.retention_bytes / 4:
                 return blocks[:1]
         return []
 
@@ -149,26 +154,31 @@ class Maintenance:
 
     async def _write_block(self, sources: Sequence[Block]) -> None:
         """Writes a block by downsampling the blocks in `sources`, or from the frozen head if `sources` is empty."""
-        block_id = await self._shard.propose(BeginBlock(not sources, int(self._clock.wall_s() * 1000)))
+        now_ms = int(self._clock.wall_s() * 1000)
+        block_id = await self._shard.propose(BeginBlock(freeze=not sources, now_ms=now_ms))
         state = self._shard.state
         if state.manifest.pending_block != block_id:
             raise BlockDeleted
         failpoint(BLOCK_BEGUN)
-        runs, ids = ([], set[int]()) if sources else (state.frozen.runs(), set(state.frozen.ids))
+        runs = [] if sources else state.frozen.runs()
+        ids = set[int]() if sources else set(state.frozen.ids)
         for source in sources:
-            ids.update(state.read_series_ids(record_key(BLOCK_IDS, source.id)).tolist())
-        if not state.series.names.keys() >= ids:
+            source_ids = state.read_series_ids(record_key(BLOCK_IDS, source.id))
+            ids.update(source_ids.tolist())
+        all_series_exist = state.series.names.keys() >= ids
+        if not all_series_exist:
             raise BlockDeleted  # Another leader's command is deleting a source.
         keys = series_keys(state, [*ids])
-        size = series_per_read(sources, 0 if sources else state.frozen.size // max(1, len(keys)))
+        head_samples_per_series = 0 if sources else state.frozen.size // max(1, len(keys))
+        series_per_part = series_per_read(sources, head_samples_per_series)
         directory = PageDirectory([], [])
-        pages = list[bytes]()
+        pages = list[bytes]()  # The encoded pages that have not been proposed yet.
         start_ms = TIME_MS_MAX
         end_ms = 0
         samples = 0
         size_bytes = 0
-        for first in range(0, len(keys), size):
-            part = keys[first : first + size]
+        for first in range(0, len(keys), series_per_part):
+            part = keys[first : first + series_per_part]
             run = await self._reader.read(part, sources, runs, 0, TIME_MS_MAX)
             if sources:
                 resets = await find_histogram_resets(run, self._reader.read_histogram)
@@ -183,17 +193,27 @@ class Maintenance:
                 size_bytes += len(page)
                 batch = first_batch(pages, bytes_max=COMMAND_BYTES, size=len)
                 if len(batch) < len(pages):
-                    await self._shard.propose(PutBlockPages(block_id, len(directory.firsts) - len(pages), batch))
+                    first_number = len(directory.firsts) - len(pages)
+                    await self._shard.propose(PutBlockPages(block_id, first_number, batch))
                     pages = pages[len(batch) :]
                 await asyncio.sleep(0)
-        count = len(directory.firsts)
+        page_count = len(directory.firsts)
         if pages:
-            await self._shard.propose(PutBlockPages(block_id, count - len(pages), pages))
+            await self._shard.propose(PutBlockPages(block_id, page_count - len(pages), pages))
         failpoint(PAGES_WRITTEN)
         directory_data = _encode_directory(directory)
         id_data = compress_series_ids(ids)
         size_bytes += len(directory_data) + len(id_data)
-        block = Block(block_id, bool(sources), start_ms, end_ms, len(keys), samples, count, size_bytes)
+        block = Block(
+            id=block_id,
+            is_downsampled=bool(sources),
+            start_ms=start_ms,
+            end_ms=end_ms,
+            series=len(keys),
+            samples=samples,
+            pages=page_count,
+            size_bytes=size_bytes,
+        )
         await self._shard.propose(CommitBlock(block, directory_data, id_data, [source.id for source in sources]))
         failpoint(BLOCK_COMMITTED)
 
@@ -207,17 +227,30 @@ def _encode_directory(directory: PageDirectory) -> bytes:
     for length in (1024, 256, 64, 16, 0):
         if len(data) <= DIRECTORY_BYTES_MAX:
             break
-        firsts = [key if len(key[0]) <= length else (key[0][:length], 0) for key in directory.firsts]
-        lasts = [key if len(key[0]) <= length else (_upper_bound(key[0], length), 0) for key in directory.lasts]
+        firsts = [_shortened_lower_key(key, length) for key in directory.firsts]
+        lasts = [_shortened_upper_key(key, length) for key in directory.lasts]
         data = encode_record(PageDirectory(firsts, lasts))
     return data
+
+
+def _shortened_lower_key(key: SeriesKey, length: int) -> SeriesKey:
+    """Returns `key` or, if its name is longer than `length`, a shorter key that sorts before it."""
+    name, _ = key
+    return key if len(name) <= length else (name[:length], 0)
+
+
+def _shortened_upper_key(key: SeriesKey, length: int) -> SeriesKey:
+    """Returns `key` or, if its name is longer than `length`, a short key that sorts after it."""
+    name, _ = key
+    return key if len(name) <= length else (_upper_bound(name, length), 0)
 
 
 def _upper_bound(name: str, length: int) -> str:
     """Returns a short text that sorts after a name. The bounds of ascending names never descend."""
     highest = chr(sys.maxunicode)
     rest = name[length:]
-    return name[:length] + highest * (len(rest) - len(rest.lstrip(highest)) + 1)
+    leading_highest = len(rest) - len(rest.lstrip(highest))
+    return name[:length] + highest * (leading_highest + 1)
 
 
 def _encode_pages(run: Run, keys: Sequence[SeriesKey]) -> Iterator[tuple[SeriesKey, SeriesKey, bytes]]:
@@ -225,10 +258,13 @@ def _encode_pages(run: Run, keys: Sequence[SeriesKey]) -> Iterator[tuple[SeriesK
     offsets = run.offsets
     start = 0
     while start < len(run.keys):
-        first = int(run.keys[start]) >> TIME_BITS
-        end = min(start + PAGE_SAMPLES_MAX, int(offsets[min(first + PAGE_SERIES_MAX, len(keys))]))
-        last = int(run.keys[end - 1]) >> TIME_BITS
-        part = Run(run.ids[first : last + 1], run.keys[start:end] - (first << TIME_BITS), run.bits[start:end])
+        # The bits of a sample's key above TIME_BITS are the row of its series.
+        first_row = int(run.keys[start]) >> TIME_BITS
+        end_row_max = min(first_row + PAGE_SERIES_MAX, len(keys))
+        end = min(start + PAGE_SAMPLES_MAX, int(offsets[end_row_max]))
+        last_row = int(run.keys[end - 1]) >> TIME_BITS
+        page_keys = run.keys[start:end] - (first_row << TIME_BITS)
+        part = Run(run.ids[first_row : last_row + 1], page_keys, run.bits[start:end])
         # Within a page, rows are in ID order, which lets a reader find them by binary search.
-        yield keys[first], keys[last], encode_page(sort_samples(*part.columns()))
+        yield keys[first_row], keys[last_row], encode_page(sort_samples(*part.columns()))
         start = end

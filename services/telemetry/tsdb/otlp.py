@@ -57,6 +57,11 @@ WORK_PER_STEP = 2000
 """The number of work units (attributes or samples) converted between yields to the event loop."""
 REQUEST_WORK_MAX = 6_000_000
 _DATA_FIELDS = frozenset(field.number for field in pb.Metric.DESCRIPTOR.oneofs_by_name["data"].fields)
+_RESOURCE_METRICS_FIELD = 1
+_SCOPE_METRICS_FIELD = 2
+_METRICS_FIELD = 2
+_DATA_POINTS_FIELD = 1
+"""The numbers of the repeated protobuf fields at each level of a request."""
 _INCREMENT_ID_MAX = 2**63 - 1
 _HISTOGRAM_WORK = 40
 _EXEMPLAR_WORK = 40
@@ -114,19 +119,19 @@ class OtlpConverter:
 
     def _convert_request(self, payload: bytes) -> Iterator[int]:
         """Converts the metrics of an OTLP request incrementally, yielding the amount of work done in each step."""
-        resources, _ = yield from _split_repeated_field(payload, 1)
+        resources, _ = yield from _split_repeated_field(payload, _RESOURCE_METRICS_FIELD)
         for resource in resources:
             yield from self._convert_resource(resource)
 
     def _convert_resource(self, data: bytes) -> Iterator[int]:
-        scopes, rest = yield from _split_repeated_field(data, 2)
+        scopes, rest = yield from _split_repeated_field(data, _SCOPE_METRICS_FIELD)
         resource = pb.ResourceMetrics.FromString(_check_size_limit(rest, "a resource")).resource
         identity, target_info, omitted = convert_resource(resource)
         first = len(self.labels)
         digest = blake2b(rest).digest()
         yield len(resource.attributes) + len(rest) // 10
         for scope in scopes:
-            metrics, header = yield from _split_repeated_field(scope, 2)
+            metrics, header = yield from _split_repeated_field(scope, _METRICS_FIELD)
             origin = Origin(identity, _parse_scope(header), blake2b(digest + header).digest())
             yield len(header) // 10
             for metric in metrics:
@@ -136,7 +141,8 @@ class OtlpConverter:
                 for piece in pieces:
                     yield len(piece) // 100
                     yield from self._convert_metric(piece, origin)
-        if len(self.labels) == first:
+        has_samples = len(self.labels) > first
+        if not has_samples:
             return
         if identity:
             self.omitted_attributes.reject("too_large", "a resource has too many attributes for target_info", omitted)
@@ -152,13 +158,13 @@ class OtlpConverter:
 
     def _split_metric(self, data: bytes) -> Generator[int, None, Iterator[bytes]]:
         """Splits a metric into several encoded metrics, each with a subset of its data points."""
-        kind = 0
+        data_field = 0  # The number of the field that holds the metric's data, or 0 if it has none.
         for number, _, _ in iter_fields(data, 0, len(data)):
             if number in _DATA_FIELDS:
-                kind = number
+                data_field = number
             yield MESSAGE_WORK
-        bodies, header = yield from _split_repeated_field(data, kind or -1)
-        points, options = yield from _split_repeated_field(b"".join(bodies), 1)
+        bodies, header = yield from _split_repeated_field(data, data_field or -1)
+        points, options = yield from _split_repeated_field(b"".join(bodies), _DATA_POINTS_FIELD)
         _check_size_limit(header + options, "the description of a metric")
         runs: list[bytearray] = []
         for point in points:
@@ -168,8 +174,8 @@ class OtlpConverter:
                 continue
             if not runs or len(runs[-1]) + len(point) > PIECE_BYTES_MAX:
                 runs.append(bytearray(options))
-            runs[-1] += _encode_field(1, point)
-        return (header + _encode_field(kind, bytes(run)) for run in runs)
+            runs[-1] += _encode_field(_DATA_POINTS_FIELD, point)
+        return (header + _encode_field(data_field, bytes(run)) for run in runs)
 
     def _convert_metric(self, encoded: bytes, origin: Origin) -> Iterator[int]:
         try:
@@ -196,10 +202,10 @@ class OtlpConverter:
         self._descriptions[name] = (family_type, metric.description, "_".join(unit_suffixes(metric.unit)))
         shared = Metric(origin, metric.name, name, metric.unit, kind, is_delta=is_delta)
         for point in data.data_points:
-            before = len(self.labels)
+            first_sample = len(self.labels)
             exemplars = () if kind == "summary" else point.exemplars
             series: Sequence[Labels] = ()
-            if before >= REQUEST_SAMPLES_MAX:
+            if first_sample >= REQUEST_SAMPLES_MAX:
                 self.dropped.reject("too_large", f"the request has more than {REQUEST_SAMPLES_MAX} samples")
             else:
                 try:
@@ -210,9 +216,10 @@ class OtlpConverter:
             work = MESSAGE_WORK
             if kind == EXPONENTIAL:
                 work += _HISTOGRAM_WORK + len(point.positive.bucket_counts) + len(point.negative.bucket_counts)
-            yield work + len(point.attributes) + len(self.labels) - before
+            added_samples = len(self.labels) - first_sample
+            yield work + len(point.attributes) + added_samples
             if exemplars:
-                yield from self._convert_exemplars(point, series, before)
+                yield from self._convert_exemplars(point, series, first_sample)
 
     def _convert_exemplars(self, point: Any, series: Sequence[Labels], first: int) -> Iterator[int]:
         """Adds the exemplars of a point with the given series, whose samples start at the position `first`."""
@@ -222,10 +229,12 @@ class OtlpConverter:
             )
             return
         # The buckets are the last series of a histogram, and an exemplar belongs to the one that contains its value.
-        bounds = point.explicit_bounds[:] if len(series) > 1 and point.bucket_counts else []
+        has_buckets = len(series) > 1 and point.bucket_counts
+        bounds = point.explicit_bounds[:] if has_buckets else []
+        first_bucket = len(series) - 1 - len(bounds)
         for message in point.exemplars:
             exemplar = convert_exemplar(message, point.time_unix_nano // 1_000_000)
-            index = len(series) - 1 - len(bounds) + bisect_left(bounds, exemplar.value)
+            index = first_bucket + bisect_left(bounds, exemplar.value)
             is_added = len(self.labels) - first == len(series)  # A delta can be merged into an earlier sample.
             sample_position = first + index if is_added else -1
             self.exemplars.append((series[index], sample_position, exemplar))
@@ -234,7 +243,8 @@ class OtlpConverter:
     def _convert_point(self, point: Any, metric: Metric) -> Sequence[Labels]:
         """Adds the samples of a data point, and returns their series. Raises ValueError before adding any."""
         is_stale = bool(point.flags & pb.DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK)
-        (series, owned, stream, has_renamed), values = self._translator.translate(point, metric, is_stale=is_stale)
+        point_series, values = self._translator.translate(point, metric, is_stale=is_stale)
+        series, owned, stream, has_renamed = point_series
         histogram = None
         if metric.kind == EXPONENTIAL and not is_stale:
             histogram = convert_exponential_histogram(point)
@@ -248,7 +258,8 @@ class OtlpConverter:
         first = len(self.labels)
         if metric.is_delta and not is_stale:
             data = metric.origin.digest + metric.otlp_name.encode() + point.SerializeToString()
-            increment_id = int.from_bytes(blake2b(data, digest_size=8).digest()) % _INCREMENT_ID_MAX + 1
+            digest = blake2b(data, digest_size=8).digest()
+            increment_id = int.from_bytes(digest) % _INCREMENT_ID_MAX + 1  # 0 means that a sample is not a delta.
             for labels, value in zip(series, values, strict=True):
                 self._add_delta(labels, time_ms, value, increment_id, histogram)
         elif is_stale:
@@ -269,7 +280,8 @@ class OtlpConverter:
             self.dropped.reject("invalid_point", "a delta is not a finite number")
             return
         # Each delta keeps its own ID, because a collector can retry the deltas of one request separately.
-        earlier = self._increments.setdefault((labels, time_ms, histogram is None), [])
+        is_float = histogram is None
+        earlier = self._increments.setdefault((labels, time_ms, is_float), [])
         ids = self._increment_ids
         deltas_max = _SIMULTANEOUS_DELTAS_MAX if self._has_delta_ids else 1
         if len(earlier) >= deltas_max:

@@ -79,7 +79,8 @@ class Metric:
 
     def stream(self, shape: _Shape) -> Stream:
         """Returns the stream of the points whose attributes have a shape."""
-        if (stream := self._streams.get(shape)) is None:
+        stream = self._streams.get(shape)
+        if stream is None:
             scope = self.origin.scope
             instrument = stable_hash((scope.library, self.otlp_name, [key for key, _, _ in shape]))
             stream_id = 0 if self.is_delta else stable_hash((instrument, scope.version, self._unit, self.kind, shape))
@@ -115,10 +116,12 @@ class PointTranslator:
         encoded = tuple([attribute.SerializeToString() for attribute in attributes])
         packed_bounds = array("d", bounds).tobytes() if bounds else b""
         key = (metric.digest, has_sum, len(values), packed_bounds, encoded)
-        if (series := self._cache.get(key)) is None:
+        series = self._cache.get(key)
+        if series is None:
             series = _find_series(point, metric, has_sum=has_sum)
-            size = _ENTRY_BYTES + metric.text_bytes + _ATTRIBUTE_BYTES * len(encoded) + 2 * sum(map(len, encoded))
-            size += len(values) * (_SERIES_BYTES + len(metric.name) + _LABEL_BYTES * len(series.labels[0]))
+            attribute_bytes = _ATTRIBUTE_BYTES * len(encoded) + 2 * sum(map(len, encoded))
+            bytes_per_series = _SERIES_BYTES + len(metric.name) + _LABEL_BYTES * len(series.labels[0])
+            size = _ENTRY_BYTES + metric.text_bytes + attribute_bytes + len(values) * bytes_per_series
             if self._bytes + size > CACHE_BYTES_MAX:
                 self._cache = {}
                 self._bytes = 0
@@ -174,18 +177,26 @@ def _find_series(point: Any, metric: Metric, *, has_sum: bool) -> PointSeries:
     identity = metric.origin.identity
     labels = attribute_labels(attributes)
     is_joined = len(labels) < len(attributes)
-    shape = tuple([(key, value_type, len(value) if is_joined else 0) for key, value, value_type in attributes])
+    if is_joined:
+        shape = tuple([(key, value_type, len(value)) for key, value, value_type in attributes])
+    else:
+        shape = tuple([(key, value_type, 0) for key, _, value_type in attributes])
     reserved = (*identity, NAME_LABEL, STREAM_LABEL, *_BOUND_LABELS.get(metric.kind, ()))
     has_renamed_labels = rename_reserved(labels, reserved)
     labels = _fit_labels(labels, identity, metric.name, layout) | identity
     # All buckets share one sorted copy of the labels and the name.
-    shared = {suffix: make_labels({**labels, NAME_LABEL: metric.name + suffix}.items()) for suffix in dict(layout)}
+    shared: dict[str, Labels] = {}
+    for suffix, _ in layout:
+        if suffix not in shared:
+            named = {**labels, NAME_LABEL: metric.name + suffix}
+            shared[suffix] = make_labels(named.items())
     series = tuple([_insert_labels(shared[suffix], extra) for suffix, extra in layout])
     stream = metric.stream(shape)
     if metric.is_delta and metric.kind == "histogram":
         stream = stream._replace(id=stable_hash(tuple(point.explicit_bounds)))
     elif metric.is_delta and metric.kind == EXPONENTIAL:
         stream = stream._replace(id=stable_hash(EXPONENTIAL))
+    # Only buckets and quantiles have additional labels.
     owned = tuple([label_set for label_set, (_, extra) in zip(series, layout, strict=True) if not extra])
     return PointSeries(series, owned, stream, has_renamed_labels)
 

@@ -37,7 +37,8 @@ _CLAIM_COST_US = 30
 
 def stable_hash(value: object) -> int:
     """Returns a positive 63-bit hash of a value's `repr`, which is the same in every process."""
-    return int.from_bytes(blake2b(repr(value).encode(), digest_size=8).digest()) >> 1 or 1
+    digest = blake2b(repr(value).encode(), digest_size=8).digest()
+    return (int.from_bytes(digest) >> 1) or 1
 
 
 class Stream(NamedTuple):
@@ -78,7 +79,9 @@ class StreamPoints:
 
     def series_with(self, label_value: str) -> tuple[Labels, ...]:
         """Returns `series` with a value of STREAM_LABEL."""
-        return tuple([_add_label(labels, label_value) for labels in self.series]) if label_value else self.series
+        if not label_value:
+            return self.series
+        return tuple([_add_label(labels, label_value) for labels in self.series])
 
 
 class StreamAssigner:
@@ -98,7 +101,10 @@ class StreamAssigner:
         pacer = CooperativeYielder()
         for _ in range(ATTEMPTS_MAX):
             claims = await self._plan(groups, pacer)
-            if not stores_owners or await self._propose(claims):
+            if not stores_owners:
+                break
+            is_granted = await self._propose(claims)
+            if is_granted:
                 break
         else:
             raise Overloaded("other requests are claiming the same series")
@@ -119,12 +125,14 @@ class StreamAssigner:
         """Sets the label value of each group, and returns the claims that these values require."""
         unassigned = []
         for group in groups:
-            if (value := self._find_owned_value(group)) is None:
+            value = self._find_owned_value(group)
+            if value is None:
                 unassigned.append(group)
             group.label_value = value or ""
             await pacer.record_work(_LOOKUP_COST_US if value == "" else _CLAIM_COST_US)
         if not unassigned:
             return []
+        # The time of the owner's last sample in each series, in the store and in this request.
         stored_ms = await self._read_last_times(unassigned, pacer)
         request_ms: dict[Labels, int] = {}
         for group in groups:
@@ -133,8 +141,18 @@ class StreamAssigner:
                 if owner and owner.stream == group.stream.id:
                     request_ms[series] = group.last_ms
             await pacer.record_work(_LOOKUP_COST_US)
+        return await self._plan_claims(unassigned, stored_ms, request_ms, pacer)
+
+    async def _plan_claims(
+        self,
+        unassigned: Sequence[StreamPoints],
+        stored_ms: Mapping[Labels, int],
+        request_ms: Mapping[Labels, int],
+        pacer: CooperativeYielder,
+    ) -> list[Claim]:
+        """Gives each group the first label value whose series it can claim, and returns the claims."""
         claims = list[Claim]()
-        claimed = dict[Labels, int]()
+        claimed = dict[Labels, int]()  # The stream to which this request has assigned each series.
         planned = Counter[str]()
         for group in unassigned:
             stream = group.stream
@@ -142,7 +160,8 @@ class StreamAssigner:
                 candidate = group.series_with(value)
                 group.label_value = value
                 others = dict(_other_owners(self._machine.state.owners, candidate, stream))
-                if any(claimed.get(series, stream.id) != stream.id for series in candidate):
+                is_taken_in_request = any(claimed.get(series, stream.id) != stream.id for series in candidate)
+                if is_taken_in_request:
                     continue
                 can_replace_all = all(
                     _can_replace(group, owner, stored_ms.get(series, 0), request_ms.get(series, -1))
@@ -152,7 +171,7 @@ class StreamAssigner:
                     continue
                 claimed |= dict.fromkeys(candidate, stream.id)
                 if self._writer.admit(candidate[0], group.last_ms, planned):
-                    owner = Owner(stream.id, stream.instrument, group.last_ms, bool(others))
+                    owner = Owner(stream.id, stream.instrument, group.last_ms, is_successor=bool(others))
                     claims.append(Claim(candidate, owner, [other.stream for other in others.values()]))
                 break
             await pacer.record_work(_CLAIM_COST_US)
@@ -183,12 +202,16 @@ class StreamAssigner:
                         contested[state.series.ids.get(series, 0)] = series
             await pacer.record_work(_CLAIM_COST_US)
         last_ms = {}
-        start_ms = min(max(min(group.first_ms for group in groups), self._writer.oldest_ms()), TIME_MS_MAX) - IDLE_MS
+        earliest_ms = min(group.first_ms for group in groups)
+        earliest_ms = max(earliest_ms, self._writer.oldest_ms())
+        start_ms = min(earliest_ms, TIME_MS_MAX) - IDLE_MS
         async for run in self._reader.read_series(np.fromiter(contested, np.int64), start_ms, TIME_MS_MAX):
             offsets = run.offsets
             times_ms = run.times_ms
             for row in np.flatnonzero(np.diff(offsets)).tolist():
-                last_ms[contested[int(run.ids[row])]] = int(times_ms[offsets[row + 1] - 1])
+                series = contested[int(run.ids[row])]
+                last_index = offsets[row + 1] - 1
+                last_ms[series] = int(times_ms[last_index])
         return last_ms
 
 
@@ -214,9 +237,13 @@ def _can_replace(group: StreamPoints, owner: Owner, stored_ms: int, request_ms: 
     if group.first_ms > last_ms + IDLE_MS:
         return True
     is_same_instrument = group.stream.instrument == owner.instrument
-    if is_same_instrument and last_ms < group.start_ms < group.first_ms:
+    has_started_after_owner = last_ms < group.start_ms < group.first_ms
+    if is_same_instrument and has_started_after_owner:
         return True
     # A start time can be missing, or be that of the host. If the replaced stream has not ended, its next point finds a
     # recent claim and gets STREAM_LABEL.
-    is_replaceable = last_ms >= owner.claimed_ms + LOOKBACK_MS or (is_same_instrument and not owner.is_successor)
-    return is_replaceable and not group.label_value and request_ms < 0 and group.first_ms > last_ms
+    is_claim_old = last_ms >= owner.claimed_ms + LOOKBACK_MS
+    is_replaceable = is_claim_old or (is_same_instrument and not owner.is_successor)
+    is_owner_in_request = request_ms >= 0
+    follows_owner = group.first_ms > last_ms and not is_owner_in_request
+    return is_replaceable and follows_owner and not group.label_value

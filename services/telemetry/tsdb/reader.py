@@ -59,10 +59,12 @@ class SeriesReader:
             return [*filter(state.series.labels.__contains__, ids.tolist())]
         in_blocks = np.zeros(len(ids), bool)
         for block in blocks:
-            in_blocks |= np.isin(ids, state.read_series_ids(record_key(BLOCK_IDS, block.id)))
+            ids_in_block = state.read_series_ids(record_key(BLOCK_IDS, block.id))
+            in_blocks |= np.isin(ids, ids_in_block)
         # While `DeleteBlocks` is being applied, a block can have series that are already deleted.
         sealed = filter(state.series.labels.__contains__, ids[in_blocks].tolist())
-        return [*sealed, *filter(state.active.__contains__, ids[~in_blocks].tolist())]
+        unsealed = filter(state.active.__contains__, ids[~in_blocks].tolist())
+        return [*sealed, *unsealed]
 
     async def select(self, matchers: Sequence[Matcher], start_ms: int, end_ms: int) -> AsyncIterator[SeriesBlock]:
         """Yields the matching series with their samples in the time range, omitting series that have none."""
@@ -79,18 +81,20 @@ class SeriesReader:
             values = run.bits.view(np.float64)
             if not all(labels):
                 counts = np.diff(offsets)
-                exists = np.array([*map(bool, labels)])
-                times_ms = times_ms[np.repeat(exists, counts)]
-                values = values[np.repeat(exists, counts)]
-                offsets = np.append(0, np.cumsum(counts * exists))
-            (rows,) = np.nonzero(np.diff(offsets))
-            for start in range(0, len(rows), BLOCK_SERIES):
-                part = rows[start : start + BLOCK_SERIES]
-                bounds = np.append(offsets[part], offsets[part[-1] + 1])
-                span = slice(bounds[0], bounds[-1])
-                yield SeriesBlock(
-                    [labels[row] for row in part.tolist()], bounds - bounds[0], times_ms[span], values[span]
-                )
+                series_exists = np.array([*map(bool, labels)])
+                is_kept_sample = np.repeat(series_exists, counts)
+                times_ms = times_ms[is_kept_sample]
+                values = values[is_kept_sample]
+                offsets = np.append(0, np.cumsum(np.where(series_exists, counts, 0)))
+            nonempty_rows = np.flatnonzero(np.diff(offsets))
+            for start in range(0, len(nonempty_rows), BLOCK_SERIES):
+                rows = nonempty_rows[start : start + BLOCK_SERIES]
+                first_sample = offsets[rows[0]]
+                end_sample = offsets[rows[-1] + 1]
+                block_labels = [labels[row] for row in rows.tolist()]
+                block_offsets = np.append(offsets[rows], end_sample) - first_sample
+                samples = slice(first_sample, end_sample)
+                yield SeriesBlock(block_labels, block_offsets, times_ms[samples], values[samples])
 
     def read_histogram(self, number: int) -> Histogram | None:
         """Returns the histogram that a sample refers to, or None if retention has deleted it."""
@@ -104,18 +108,17 @@ class SeriesReader:
     async def _read_slices(self, ids: Sequence[int], start_ms: int, end_ms: int) -> AsyncIterator[Run]:
         state = self._machine.state
         keys = series_keys(state, ids)
-        size = series_per_read(_overlapping_blocks(state, start_ms, end_ms))
-        for first in range(0, len(keys), size):
-            yield await self._read_from_current_state(keys[first : first + size], start_ms, end_ms)
+        series_per_slice = series_per_read(_overlapping_blocks(state, start_ms, end_ms))
+        for first in range(0, len(keys), series_per_slice):
+            yield await self._read_from_current_state(keys[first : first + series_per_slice], start_ms, end_ms)
             await asyncio.sleep(0)
 
     async def _read_from_current_state(self, keys: Sequence[SeriesKey], start_ms: int, end_ms: int) -> Run:
         while True:
             state = self._machine.state
+            blocks = _overlapping_blocks(state, start_ms, end_ms)
             try:
-                return await self.read(
-                    keys, _overlapping_blocks(state, start_ms, end_ms), state.unsealed_sample_runs(), start_ms, end_ms
-                )
+                return await self.read(keys, blocks, state.unsealed_sample_runs(), start_ms, end_ms)
             except BlockDeleted:
                 continue
 
@@ -132,7 +135,8 @@ class SeriesReader:
                 parts.append(page.select_samples(ids, start_ms, end_ms))
                 if len(parts) % PAGES_PER_STEP == 0:
                     await asyncio.sleep(0)
-        return merge_runs(ids, [*parts, *(run.select_samples(ids, start_ms, end_ms) for run in runs)])
+        parts += [run.select_samples(ids, start_ms, end_ms) for run in runs]
+        return merge_runs(ids, parts)
 
     def _get(self, block: Block, key: bytes) -> bytes:
         # Blocks are immutable and identical on all replicas, so a read can continue in an installed snapshot.
@@ -146,14 +150,18 @@ class SeriesReader:
 
 def series_keys(state: TsdbState, ids: Sequence[int]) -> list[SeriesKey]:
     """Returns the (metric name, series ID) pairs of `ids`, sorted in the order of a block's pages."""
-    return sorted(zip(map(state.series.names.__getitem__, ids), ids, strict=True))
+    names = map(state.series.names.__getitem__, ids)
+    return sorted(zip(names, ids, strict=True))
 
 
 def series_per_read(blocks: Sequence[Block], head_samples_per_series: int = 0) -> int:
     """Returns how many series to read per slice, so that a slice holds at most about SLICE_SAMPLES samples."""
     samples_per_series = head_samples_per_series + sum(block.samples // block.series for block in blocks)
-    size = max(1, min(SLICE_SERIES_MAX, SLICE_SAMPLES // max(1, samples_per_series)))
-    return size - size % BLOCK_SERIES or size
+    fitting_series = SLICE_SAMPLES // max(1, samples_per_series)
+    size = max(1, min(SLICE_SERIES_MAX, fitting_series))
+    if size < BLOCK_SERIES:
+        return size
+    return size - size % BLOCK_SERIES
 
 
 def _overlapping_blocks(state: TsdbState, start_ms: int, end_ms: int) -> list[Block]:

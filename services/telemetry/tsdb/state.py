@@ -181,6 +181,7 @@ class TsdbState(RecordState):
         """The exemplars, each with the ID of its series."""
         self.series = LabelIndex()
         self.totals: dict[int, tuple[int, float]] = {}
+        """The time in milliseconds and the running total of each series that receives deltas, by series ID."""
         self.owners: dict[Labels, Owner] = {}
         self.descriptions: dict[str, list[FamilyMetadata]] = {}
         self.blocks: list[Block] = []
@@ -221,9 +222,10 @@ class TsdbState(RecordState):
             self.mark_series_active(set(previous_ids[start : start + SCAN_RECORDS_MAX].tolist()))
             yield SCAN_RECORDS_MAX // 2
         for index, data in self._scan_numbered_records(BATCH):
-            size = self.head.size + self.frozen.size
+            size_before = self.head.size + self.frozen.size
             self.load_batch(index, decode_record(data, StoredBatch))
-            yield _BATCH_COST_US + (self.head.size + self.frozen.size - size) // 4
+            added_samples = self.head.size + self.frozen.size - size_before
+            yield _BATCH_COST_US + added_samples // 4
 
     def load_batch(self, index: int, batch: StoredBatch) -> None:
         """Adds the batch at Raft log `index` to the head block, or to the frozen head if it predates the freeze."""
@@ -233,7 +235,8 @@ class TsdbState(RecordState):
         times_ms = np.cumsum(time_steps)
         head.size += max(BATCH_SIZE_MIN, len(ids) + len(batch.totals))
         if batch.assigned_ids:
-            ids[ids < 0] = np.array(batch.assigned_ids)[~ids[ids < 0]]
+            is_new = ids < 0  # A sample refers to a new series by `~position` in `assigned_ids`.
+            ids[is_new] = np.array(batch.assigned_ids)[~ids[is_new]]
             has_series = ids > 0
             ids = ids[has_series]
             times_ms = times_ms[has_series]
@@ -291,7 +294,10 @@ class TsdbState(RecordState):
     def read_series_ids(self, key: bytes) -> Column:
         """Returns the series IDs stored under `key`, or an empty column if the key does not exist."""
         data = self.get(key)
-        return np.empty(0, np.int64) if data is None else np.cumsum(unpack_columns(data)[0])
+        if data is None:
+            return np.empty(0, np.int64)
+        (id_deltas,) = unpack_columns(data)
+        return np.cumsum(id_deltas)
 
     def _scan_prefix(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yields the records with a prefix. No engine iterator stays open, so compactions may run between records."""
@@ -299,7 +305,8 @@ class TsdbState(RecordState):
         high = bytes([prefix[0] + 1])
         while rows := [*islice(self.scan(low, high), SCAN_RECORDS_MAX)]:
             yield from rows
-            low = rows[-1][0] + b"\x00"
+            last_key, _ = rows[-1]
+            low = last_key + b"\x00"
 
     def _scan_numbered_records(self, prefix: bytes) -> Iterator[tuple[int, bytes]]:
         return ((int.from_bytes(key[1:], "big"), data) for key, data in self._scan_prefix(prefix))
