@@ -109,12 +109,15 @@ class TimeSeriesStore:
         if self._update_clock is not None:
             await self._update_clock()
         overlaps = self.state.overlaps
-        earlier_count = self.state.overlaps.count
-        is_upgraded = not (batch.histograms or batch.exemplars) or await self._is_supported(HISTOGRAMS)
+        earlier_overlap_count = self.state.overlaps.count
+        is_upgraded = True
+        if batch.histograms or batch.exemplars:
+            is_upgraded = await self._is_supported(HISTOGRAMS)
         # A delta without an ID would be taken for a total. The checks of the two features can disagree briefly.
         has_delta_ids = batch.is_increment is None or batch.increment_ids is not None
         result = await self._writer.write(batch, stores_histograms=is_upgraded and has_delta_ids)
-        if self.state.overlaps is not overlaps or overlaps.count != earlier_count:
+        was_state_replaced = self.state.overlaps is not overlaps
+        if was_state_replaced or overlaps.count != earlier_overlap_count:
             result.conflicts = await count_conflicts(self.state, self._reader, batch, self._writer.oldest_ms())
             self.count_dropped("samples", WriteResult.of("conflicting_value", _CONFLICT, result.conflicts))
         self.counters.accepted_samples += len(batch.labels) - result.rejected.total()
@@ -131,14 +134,16 @@ class TimeSeriesStore:
         """Counts the items of one kind, such as `samples`, that a write or its parser has rejected."""
         if result.rejected:
             self.drops.add(kind, result.rejected, result.messages)
-            self.counters.rejected_samples.update(result.rejected if kind == "samples" else ())
+            if kind == "samples":
+                self.counters.rejected_samples.update(result.rejected)
 
     async def _is_supported(self, feature: str) -> bool:
         return self._supports is None or await self._supports(feature)
 
     async def append(self, samples: Iterable[tuple[Labels, int, float | Histogram]]) -> WriteResult:
         """Durably stores (labels, time in milliseconds, value) samples, skipping invalid ones. Raises ReplicaError."""
-        labels, times_ms, values = [*zip(*samples, strict=True)] or ((), (), ())
+        columns = [*zip(*samples, strict=True)]
+        labels, times_ms, values = columns or ((), (), ())
         histograms = {
             position: limit_buckets(value) for position, value in enumerate(values) if isinstance(value, Histogram)
         }
@@ -163,12 +168,14 @@ class TimeSeriesStore:
         self._writer.check_writable()
         await self._streams.assign(groups, converter.labels, stores_owners=is_upgraded)
         markers = []
-        if renamed := [group for group in groups if group.has_renamed_labels]:
+        renamed = [group for group in groups if group.has_renamed_labels]
+        if renamed:
             now_ms = int(self._clock.wall_s() * 1000)
             markers = await continue_previous_series(self.state, self._reader, batch, renamed, now_ms)
         exemplars = []
         for series, position, exemplar in converter.exemplars:
-            labels = series if position < 0 else batch.labels[position]
+            has_sample = position >= 0
+            labels = batch.labels[position] if has_sample else series
             exemplars.append((labels, exemplar))
         result = await self.write(batch._replace(exemplars=exemplars))
         if markers:  # They are written last, because a retry carries over only the total of a live series.
@@ -176,8 +183,10 @@ class TimeSeriesStore:
         self.count_dropped("samples", dropped)
         self.count_dropped("exemplars", converter.dropped_exemplars)
         self.count_dropped("resource_attributes", converter.omitted_attributes)
-        count = dropped.rejected.total() + min(result.rejected.total() + result.conflicts, converter.points)
-        return count, dropped.message or result.message or (_CONFLICT if result.conflicts else "")
+        rejected_by_write = min(result.rejected.total() + result.conflicts, converter.points)
+        conflict_message = _CONFLICT if result.conflicts else ""
+        first_reason = dropped.message or result.message or conflict_message
+        return dropped.rejected.total() + rejected_by_write, first_reason
 
     def select(self, matchers: Sequence[Matcher], start_ms: int, end_ms: int) -> AsyncIterator[SeriesBlock]:
         """Yields the matching series with samples in an inclusive time range, without a read barrier."""
@@ -230,4 +239,6 @@ class TimeSeriesStore:
 
     async def metadata(self) -> Mapping[str, Sequence[MetricMetadata]]:
         """Returns the distinct metadata entries of each metric family, keyed by the family's name."""
-        return {name: [MetricMetadata(*item) for item in known] for name, known in self.state.descriptions.items()}
+        return {
+            name: [MetricMetadata(*entry) for entry in entries] for name, entries in self.state.descriptions.items()
+        }

@@ -146,7 +146,8 @@ class SampleWriter:
         if not self.oldest_ms() <= time_ms <= self.newest_ms():
             return False
         if labels not in state.series.ids:
-            if self.limits.error(state, name, planned[""], planned[name]) or label_validation_error(labels):
+            exceeds_limit = self.limits.error(state, name, planned[""], planned[name])
+            if exceeds_limit or label_validation_error(labels):
                 return False
             planned[""] += 1
             planned[name] += 1
@@ -160,9 +161,9 @@ class SampleWriter:
         descriptions = [*_new_family_metadata(state, batch.descriptions)][:WRITE_DESCRIPTIONS_MAX]
         start = 0
         while start < len(batch.labels) or descriptions:
-            part, size, start = self._validate_next_chunk(batch, start, descriptions, result, stores_histograms)
-            if part.batch.labels or descriptions:
-                await self.batcher.submit(part, size)
+            chunk, size, start = self._validate_next_chunk(batch, start, descriptions, result, stores_histograms)
+            if chunk.batch.labels or descriptions:
+                await self.batcher.submit(chunk, size)
             else:
                 await asyncio.sleep(0)
             descriptions = []
@@ -250,19 +251,19 @@ class SampleWriter:
             return "invalid_labels", reason
         return None
 
-    async def _commit(self, parts: list[_WriteChunk]) -> list[None]:
+    async def _commit(self, chunks: list[_WriteChunk]) -> list[None]:
         for _ in range(ATTEMPTS_MAX):
-            command, references, owners = self._build_command(parts)
+            command, references, owners = self._build_command(chunks)
             try:
                 rejected = await self._shard.propose(command)
             except CommandRefused:
                 continue  # The epoch was stale. This replica has now applied the deletion.
             if rejected:
-                _report_rejections(parts, references, owners, rejected)
-            return [None] * len(parts)
+                _report_rejections(chunks, references, owners, rejected)
+            return [None] * len(chunks)
         raise Overloaded("series are being deleted")
 
-    def _build_command(self, parts: list[_WriteChunk]) -> tuple[AppendSamples, list[Column], list[int]]:
+    def _build_command(self, chunks: list[_WriteChunk]) -> tuple[AppendSamples, list[Column], list[int]]:
         """Returns the command for some chunks, the series references of each, and `_Extracted.owners`.
 
         A reference is a series ID, or `~position` for the series at that position among the command's new ones.
@@ -270,15 +271,17 @@ class SampleWriter:
         state = self._machine.state
         new_series: dict[Labels, int] = {}
         references = []
-        for batch, ids, epoch, _ in parts:
-            column = ids.copy() if epoch == state.manifest.epoch else look_up_series_ids(state, batch.labels)
+        for batch, ids, epoch, _ in chunks:
+            are_ids_current = epoch == state.manifest.epoch
+            column = ids.copy() if are_ids_current else look_up_series_ids(state, batch.labels)
             (unknown,) = np.nonzero(column == 0)
+            # An earlier command may have created a series since the chunk was validated.
             column[unknown] = [
                 state.series.ids.get(labels) or ~new_series.setdefault(labels, len(new_series))
                 for labels in map(batch.labels.__getitem__, unknown.tolist())
             ]
             references.append(column)
-        batches = [part.batch for part in parts]
+        batches = [chunk.batch for chunk in chunks]
         series = np.concatenate(references)
         times_ms = np.concatenate([batch.times_ms for batch in batches])
         values = np.concatenate([batch.values for batch in batches])
@@ -349,20 +352,20 @@ def _extract(
 
 
 def _report_rejections(
-    parts: list[_WriteChunk], references: list[Column], owners: list[int], rejected: Mapping[int, str]
+    chunks: list[_WriteChunk], references: list[Column], owners: list[int], rejected: Mapping[int, str]
 ) -> None:
     """Adds a command's rejections to the results of its chunks.
 
     A key of `rejected` is the position of a new series, or `~position` for a position in `owners`.
     """
-    for part, column in zip(parts, references, strict=True):
+    for chunk, column in zip(chunks, references, strict=True):
         new_series_positions = ~column[column < 0]
         for position in new_series_positions.tolist():
             if position in rejected:
-                part.result.reject("series_limit", rejected[position])
+                chunk.result.reject("series_limit", rejected[position])
     for position, owner in enumerate(owners):
         if ~position in rejected:
-            parts[owner].result.reject("out_of_order", rejected[~position])
+            chunks[owner].result.reject("out_of_order", rejected[~position])
 
 
 def _samples_size_bytes(batch: SampleBatch) -> int:
@@ -385,7 +388,8 @@ def _histogram_size_bytes(batch: SampleBatch, position: int) -> int:
 def _end_of_histograms(batch: SampleBatch, start: int, end: int) -> int:
     """Returns the position, at most `end`, at which the histograms from `start` on reach PART_HISTOGRAM_BYTES."""
     size = 0
-    for position in filter(batch.histograms.__contains__, range(start, min(end, len(batch.labels)))):
+    positions = range(start, min(end, len(batch.labels)))
+    for position in filter(batch.histograms.__contains__, positions):
         size += _histogram_size_bytes(batch, position)
         if size >= PART_HISTOGRAM_BYTES:
             return position + 1
