@@ -29,6 +29,7 @@ class FilePool:
         self._disk = disk
         self._open: OrderedDict[str, File] = OrderedDict()
         self._users: Counter[str] = Counter()
+        """The number of operations in progress on each file. A file with any is not evicted."""
 
     def __len__(self) -> int:
         return len(self._open)
@@ -116,7 +117,7 @@ class FilePool:
     def close(self) -> None:
         """Closes all files. A file that a worker thread is using is closed when that thread finishes."""
         self.files_max = 0
-        self._evict_excess("")
+        self._evict_excess()
 
     def get_or_reopen(self, path: str) -> File:
         """Returns the file at `path`, reopening it if needed, for use in one synchronous call. Raises OSError."""
@@ -138,11 +139,13 @@ class FilePool:
         self._users[path] -= 1
         if not self._users[path]:
             del self._users[path]
-        self._evict_excess("")
+        self._evict_excess()
 
-    def _evict_excess(self, wanted: str) -> None:
+    def _evict_excess(self, keep_path: str = "") -> None:
+        """Closes the least recently used files above the limit, except `keep_path` and those in use."""
         while len(self._open) > self.files_max:
-            oldest = next((path for path in self._open if path not in self._users and path != wanted), None)
+            evictable = (path for path in self._open if path not in self._users and path != keep_path)
+            oldest = next(evictable, None)
             if oldest is None:
                 return
             self._open.pop(oldest).close_blocking()

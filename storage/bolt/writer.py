@@ -90,7 +90,8 @@ def _run_layout_pass(nodes: Generator[_Node, None, tuple[int, int]]) -> Generato
 
 def bolt_file_size(first_page: bytes) -> int:
     """Returns the file size in bytes, given its first page."""
-    return int(META.unpack_from(first_page, PAGE.size)[7]) * PAGE_BYTES
+    *_, page_count, _transaction_id = META.unpack_from(first_page, PAGE.size)
+    return int(page_count) * PAGE_BYTES
 
 
 def _lay_out_buckets(buckets: Mapping[bytes, Records]) -> Generator[_Node, None, tuple[int, int]]:
@@ -98,7 +99,8 @@ def _lay_out_buckets(buckets: Mapping[bytes, Records]) -> Generator[_Node, None,
     page = _FREE_LIST_PAGE + 1
     roots = []
     for name in sorted(buckets):
-        root, page = yield from _lay_out_tree((_PageElement(key, value) for key, value in buckets[name]()), page)
+        records = (_PageElement(key, value) for key, value in buckets[name]())
+        root, page = yield from _lay_out_tree(records, page)
         roots.append(_PageElement(name, BUCKET.pack(root, 0), IS_BUCKET))
     return (yield from _lay_out_tree(roots, page))
 
@@ -119,9 +121,12 @@ def _lay_out_tree(records: Iterable[_PageElement], page: int) -> Generator[_Node
         size += cost
     page = yield from _emit_node(levels, 0, _Node(page, LEAF, leaf, size))
     for level, children in enumerate(levels):
-        if len(children) == 1 and level == len(levels) - 1:
-            return int.from_bytes(children[0].value, "little"), page
-        page = yield from _emit_node(levels, level + 1, _Node(page, BRANCH, children, _branch_page_size(children)))
+        is_top_level = level == len(levels) - 1
+        if is_top_level and len(children) == 1:
+            (root,) = children
+            return int.from_bytes(root.value, "little"), page
+        branch = _Node(page, BRANCH, children, _branch_page_size(children))
+        page = yield from _emit_node(levels, level + 1, branch)
     raise AssertionError("a tree has a root")
 
 
@@ -132,11 +137,14 @@ def _emit_node(levels: list[list[_PageElement]], level: int, node: _Node) -> Gen
     if level == len(levels):
         levels.append([])
     children = levels[level]
-    children.append(_PageElement(node.elements[0].key if node.elements else b"", node.page.to_bytes(8, "little")))
+    first_key = node.elements[0].key if node.elements else b""
+    children.append(_PageElement(first_key, node.page.to_bytes(8, "little")))
     if _branch_page_size(children) > PAGE_BYTES and len(children) >= 2 * _CHILDREN_MIN:
+        # The last children are left for the next branch, so that it also has at least _CHILDREN_MIN.
         full = children[:-_CHILDREN_MIN]
         levels[level] = children[-_CHILDREN_MIN:]
-        page = yield from _emit_node(levels, level + 1, _Node(page, BRANCH, full, _branch_page_size(full)))
+        branch = _Node(page, BRANCH, full, _branch_page_size(full))
+        page = yield from _emit_node(levels, level + 1, branch)
     return page
 
 
@@ -147,6 +155,7 @@ def _branch_page_size(children: list[_PageElement]) -> int:
 def _encode_node(node: _Node) -> bytes:
     is_leaf = node.kind == LEAF
     element_bytes = LEAF_ELEMENT.size if is_leaf else BRANCH_ELEMENT.size
+    # An element stores its key's position relative to the element itself, so each step subtracts `element_bytes`.
     position = element_bytes * len(node.elements)
     heads = list[bytes]()
     data = list[bytes]()

@@ -58,11 +58,15 @@ class BTreeEngine:
         self.delete = self.tree.delete
         self._changed_bytes_max = CHANGED_BYTES_MAX
         self._pins: dict[int, int] = {}
+        """The number of open snapshots, by the value of `_frozen_commit` when they were taken."""
         self._frozen_commit = meta.commit
+        """The number of the latest commit that has frozen the tree. That commit may still be running."""
         self._commits_started = 0
         self._commits_finished = 0
         self._committing: asyncio.Task[None] | None = None
+        """The commit in progress, or None."""
         self._committing_bytes = 0
+        """The memory size of the changes that the commit in progress writes."""
 
     @staticmethod
     async def open(
@@ -121,8 +125,11 @@ class BTreeEngine:
         return reads.scan(self.pages, self.tree.root, low, high, reverse=reverse)
 
     def scan_page(self, low: bytes, high: bytes) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-        found = list(islice(self.scan(low, high), SCAN_PAGE_PAIRS))
-        return found, found[-1][0] + b"\0" if len(found) == SCAN_PAGE_PAIRS else None
+        pairs = list(islice(self.scan(low, high), SCAN_PAGE_PAIRS))
+        if len(pairs) < SCAN_PAGE_PAIRS:
+            return pairs, None
+        last_key, _value = pairs[-1]
+        return pairs, last_key + b"\0"
 
     def write(self, batch: WriteBatch) -> None:
         """Applies a batch. O(log n) per operation, and per key of a range deletion."""
@@ -137,8 +144,11 @@ class BTreeEngine:
     def _expand_to_puts_and_deletes(self, changes: Changes, key: bytes, operation: Operation) -> None:
         """Converts an operation to puts and deletes in `changes`, taking the earlier changes into account."""
         if isinstance(operation, DeleteRange):
-            changes.update(dict.fromkeys(found for found in changes if key <= found < operation.high))
-            changes.update(dict.fromkeys(found for found, _value in self.scan(key, operation.high)))
+            # `dict.fromkeys` maps each key to None, which deletes it.
+            changed_keys = (changed for changed in changes if key <= changed < operation.high)
+            changes.update(dict.fromkeys(changed_keys))
+            stored_keys = (stored for stored, _value in self.scan(key, operation.high))
+            changes.update(dict.fromkeys(stored_keys))
         elif isinstance(operation, Merge):
             before = changes[key] if key in changes else self.get(key)
             operands = [operation.operand] if before is None else [before, operation.operand]
@@ -196,7 +206,8 @@ class BTreeEngine:
     async def flush(self) -> None:
         """Commits all changes. Concurrent callers share one commit. Raises OSError."""
         self._raise_if_failed()
-        if self._committing is None and self.tree.root.page == self.meta.root:
+        is_root_committed = self.tree.root.page == self.meta.root
+        if self._committing is None and is_root_committed:
             return
         # A commit in progress does not include writes made after it started.
         wanted = self._commits_started + 1
@@ -255,7 +266,7 @@ class BTreeEngine:
 
     def metrics(self) -> Iterator[EngineMetric]:
         space = self.space
-        read = self.pages.statistics
+        statistics = self.pages.statistics
         for name, text, value in (
             ("pages", "Number of pages in the file.", len(space.state)),
             ("free_pages", "Number of free pages available for reuse.", space.free_pages),
@@ -271,8 +282,8 @@ class BTreeEngine:
             yield EngineMetric(f"btree_{name}", text, value)
         for name, text, count in (
             ("commits", "Number of commits since the file was created.", self.meta.commit),
-            ("pages_read", "Number of pages read from the file (cache misses).", read.pages_read),
-            ("read_bytes", "Bytes read from the B+tree file.", read.bytes_read),
-            ("written_bytes", "Bytes written to the B+tree file.", read.bytes_written),
+            ("pages_read", "Number of pages read from the file (cache misses).", statistics.pages_read),
+            ("read_bytes", "Bytes read from the B+tree file.", statistics.bytes_read),
+            ("written_bytes", "Bytes written to the B+tree file.", statistics.bytes_written),
         ):
             yield EngineMetric(f"btree_{name}", text, count, is_counter=True)

@@ -73,7 +73,8 @@ class Meta:
         """Decodes a B+tree meta record. Raises MetaInvalid."""
         if len(data) != META_BYTES:
             raise MetaInvalid("it is cut short")
-        if google_crc32c.value(data[: -_CHECKSUM.size]) != _CHECKSUM.unpack(data[-_CHECKSUM.size :])[0]:
+        (stored_checksum,) = _CHECKSUM.unpack(data[-_CHECKSUM.size :])
+        if google_crc32c.value(data[: -_CHECKSUM.size]) != stored_checksum:
             raise MetaInvalid("its checksum is wrong")
         magic, version, page_bytes, commit, root, seal, index, checksum, height, pages, entries, length, name = (
             _META.unpack_from(data)
@@ -109,7 +110,7 @@ def slot_offset(commit: int) -> int:
 
 def decode_meta_slots(region: bytes) -> MetaSlots:
     """Decodes both meta slots from `region`, the first META_REGION_BYTES of the file. Raises MetaInvalid."""
-    found: list[Meta] = []
+    slot_metas: list[Meta] = []
     faults: list[tuple[int, str]] = []
     for slot in (0, SLOT_BYTES):
         valid: list[Meta] = []
@@ -120,11 +121,13 @@ def decode_meta_slots(region: bytes) -> MetaSlots:
             except MetaInvalid as error:
                 damaged.append((slot + copy, str(error)))
         if not valid:
-            raise MetaInvalid(f"both copies of the meta at offset {slot} are damaged: {damaged[0][1]}")
+            _offset, reason = damaged[0]
+            raise MetaInvalid(f"both copies of the meta at offset {slot} are damaged: {reason}")
         faults += damaged
-        found.append(max(valid, key=_commit_number))
-    newest, previous = sorted(found, key=_commit_number, reverse=True)
-    return MetaSlots(newest, previous if previous.commit + 1 == newest.commit else None, tuple(faults))
+        slot_metas.append(max(valid, key=_commit_number))
+    newest, previous = sorted(slot_metas, key=_commit_number, reverse=True)
+    are_consecutive = previous.commit + 1 == newest.commit
+    return MetaSlots(newest, previous if are_consecutive else None, tuple(faults))
 
 
 def _commit_number(meta: Meta) -> int:

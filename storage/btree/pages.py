@@ -96,14 +96,14 @@ class PageFile:
 
     def read_node(self, page: int, seal: int) -> Node:
         """Reads a node from the file, bypassing the cache."""
-        head, data = self.read_page(page, seal >> 32)
+        checksum = seal >> 32  # See `pack_child_summary`.
+        head, data = self.read_page(page, checksum)
         try:
             node = decode_leaf(head, data) if head.level == 0 else decode_branch(head, data)
             # The checksum proves that this is the page the parent refers to. The entry count must also match.
             if node.seal != seal:
-                raise PageInvalid(
-                    f"it counts {node.seal & (COUNT_MASK | LARGE_BIT)}, not {seal & (COUNT_MASK | LARGE_BIT)}"
-                )
+                count_bits = COUNT_MASK | LARGE_BIT
+                raise PageInvalid(f"it counts {node.seal & count_bits}, not {seal & count_bits}")
         except PageInvalid as error:
             raise self.corruption_error(page, str(error)) from error
         return node
@@ -156,21 +156,26 @@ class PageFile:
     async def write(self, pages: Sequence[tuple[int, bytes]]) -> None:
         """Writes (page number, data) pairs, coalescing contiguous pages. Raises OSError."""
         runs: list[tuple[int, list[bytes]]] = []
-        end = size = 0
+        parts: list[bytes] = []
+        run_end = 0
+        run_bytes = 0
         for page, data in sorted(pages):
-            if not runs or page * self.page_bytes != end or size >= WRITE_BYTES_MAX:
-                runs.append((page * self.page_bytes, []))
-                size = 0
-            runs[-1][1].append(data)
-            end = page * self.page_bytes + len(data)
-            size += len(data)
+            offset = page * self.page_bytes
+            if not runs or offset != run_end or run_bytes >= WRITE_BYTES_MAX:
+                parts = []
+                runs.append((offset, parts))
+                run_bytes = 0
+            parts.append(data)
+            run_end = offset + len(data)
+            run_bytes += len(data)
         for start in range(0, len(runs), CONCURRENT_WRITES_MAX):
             await self._write_page_runs(runs[start : start + CONCURRENT_WRITES_MAX])
 
     async def _write_page_runs(self, runs: list[tuple[int, list[bytes]]]) -> None:
         self.statistics.bytes_written += sum(len(part) for _offset, parts in runs for part in parts)
         if len(runs) == 1:
-            await self.file.pwrite(runs[0][1], runs[0][0])
+            offset, parts = runs[0]
+            await self.file.pwrite(parts, offset)
             return
         writes = [self.file.pwrite(parts, offset) for offset, parts in runs]
         # Wait for all writes before raising, so that none lands after another owner has opened the file.

@@ -39,7 +39,7 @@ def scan(
 
 
 def _scan_forward(pages: PageFile, node: Node, low: bytes | None, high: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-    path: list[tuple[Branch, int]] = []
+    path: list[tuple[Branch, int]] = []  # Each ancestor of the leaf, with the index of the child that leads to it.
     while type(node) is Branch:
         index = 0 if low is None else bisect_right(node.keys, low)
         path.append((node, index))
@@ -49,20 +49,22 @@ def _scan_forward(pages: PageFile, node: Node, low: bytes | None, high: bytes | 
     while True:
         keys = node.keys
         end = len(keys)
-        last = high is not None and bool(keys) and not keys[-1] < high
-        if last:
+        is_last_leaf = high is not None and bool(keys) and not keys[-1] < high
+        if is_last_leaf:
             assert high is not None
             end = bisect_left(keys, high)
         if start < end:
             yield from _leaf_pairs(pages, node, start, end)
-        if last:
+        if is_last_leaf:
             return
         start = 0
-        while path and path[-1][1] + 1 == len(path[-1][0].children):
-            path.pop()
-        if not path:
-            return
-        branch, index = path.pop()
+        # Ascend to the nearest branch that has a further child.
+        while True:
+            if not path:
+                return
+            branch, index = path.pop()
+            if index + 1 < len(branch.children):
+                break
         index += 1
         if high is not None and not branch.keys[index - 1] < high:
             return
@@ -76,7 +78,7 @@ def _scan_forward(pages: PageFile, node: Node, low: bytes | None, high: bytes | 
 
 
 def _scan_reverse(pages: PageFile, node: Node, low: bytes | None, high: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-    path: list[tuple[Branch, int]] = []
+    path: list[tuple[Branch, int]] = []  # Each ancestor of the leaf, with the index of the child that leads to it.
     while type(node) is Branch:
         index = len(node.keys) if high is None else bisect_left(node.keys, high)
         path.append((node, index))
@@ -89,11 +91,13 @@ def _scan_reverse(pages: PageFile, node: Node, low: bytes | None, high: bytes | 
             yield from list(_leaf_pairs(pages, node, start, end))[::-1]
         if start > 0:
             return
-        while path and path[-1][1] == 0:
-            path.pop()
-        if not path:
-            return
-        branch, index = path.pop()
+        # Ascend to the nearest branch that has an earlier child.
+        while True:
+            if not path:
+                return
+            branch, index = path.pop()
+            if index > 0:
+                break
         if low is not None and not low < branch.keys[index - 1]:
             return
         path.append((branch, index - 1))

@@ -36,17 +36,22 @@ class SpaceMap:
         self.free_pages = 0
         self.waiting_pages = 0
         self._waiting: deque[tuple[int, list[int]]] = deque()
+        """The number of each commit and the waiting pages that it freed, oldest first."""
         self._freed: list[int] = []
+        """The pages freed since the last `end_commit`."""
         self._cursor = 0
+        """The page at which the next search for free pages starts."""
         self.chunks: list[tuple[int, int]] = [(0, 0)]
         """The page number and checksum of each page of the space map. The number is 0 for an unwritten page."""
         self.index = 0
+        """The page number of the map index, or 0 if it is unwritten."""
         self._changed: set[int] = {0}
+        """The positions in `chunks` of the map pages that the next commit must write."""
 
     def allocate(self, count: int = 1) -> int:
         """Allocates `count` contiguous pages and returns the first. Raises OSError (ENOSPC)."""
         state = self.state
-        page = -1
+        page = -1  # Negative until free pages are found. Without them, the file is extended.
         if self.free_pages >= count:
             wanted = b"\1" * count
             page = state.find(wanted, self._cursor)
@@ -87,8 +92,11 @@ class SpaceMap:
         """Makes the pages freed by `commit` and earlier commits reusable."""
         state = self.state
         released = False
-        while self._waiting and self._waiting[0][0] <= commit:
-            _commit, pages = self._waiting.popleft()
+        while self._waiting:
+            freed_by, pages = self._waiting[0]
+            if freed_by > commit:
+                break
+            self._waiting.popleft()
             for page in pages:
                 state[page] = FREE
             self.free_pages += len(pages)
@@ -104,15 +112,16 @@ class SpaceMap:
             self.free(self.index)
         self.index = self.allocate()
         moved: set[int] = set()
-        while left := self._changed - moved:
-            for chunk in sorted(left):
+        while unmoved := self._changed - moved:
+            for chunk in sorted(unmoved):
                 moved.add(chunk)
-                if self.chunks[chunk][0]:
-                    self.free(self.chunks[chunk][0])
+                old_page, _checksum = self.chunks[chunk]
+                if old_page:
+                    self.free(old_page)
                 self.chunks[chunk] = (self.allocate(), 0)
         pages = []
         for chunk in sorted(moved):
-            page = self.chunks[chunk][0]
+            page, _checksum = self.chunks[chunk]
             data, checksum = encode_page(MAP, 0, chunk, page, commit, self._encode_bitmap(chunk), self._page_bytes)
             self.chunks[chunk] = (page, checksum)
             pages.append((page, data))
@@ -125,7 +134,8 @@ class SpaceMap:
     def _encode_bitmap(self, chunk: int) -> bytes:
         """Encodes page `chunk` of the space map: one bit per file page, zero-padded past the file's end."""
         digits = self.state[chunk * self.chunk_pages : (chunk + 1) * self.chunk_pages].translate(_TO_DIGITS)
-        return int(digits.ljust(self.chunk_pages, b"0"), 2).to_bytes(self.chunk_pages // 8, "big")
+        bitmap = int(digits.ljust(self.chunk_pages, b"0"), 2)
+        return bitmap.to_bytes(self.chunk_pages // 8, "big")
 
     def load(self, index: int, chunks: list[tuple[int, int]], state: bytearray) -> None:
         self.index = index
@@ -137,11 +147,12 @@ class SpaceMap:
     def protect_previous_commit(self, previous: bytearray, commit: int) -> None:
         """Prevents reuse of free pages that the previous commit uses, because its meta record is still on disk."""
         state = self.state
-        page = -1
-        while (page := state.find(FREE, page + 1)) >= 0:
+        page = state.find(FREE)
+        while page >= 0:
             if page < len(previous) and previous[page] == USED:
                 state[page] = WAITING
                 self._freed.append(page)
+            page = state.find(FREE, page + 1)
         self.free_pages -= len(self._freed)
         self.waiting_pages += len(self._freed)
         self.end_commit(commit)
@@ -149,7 +160,8 @@ class SpaceMap:
 
 def expand_bitmaps(bits: Iterable[bytes], chunk_pages: int, pages: int) -> bytearray:
     """Expands the space map's bitmaps to one byte per file page: USED or FREE."""
-    digits = b"".join(format(int.from_bytes(chunk, "big"), f"0{chunk_pages}b").encode() for chunk in bits)
+    bitmaps = (int.from_bytes(chunk, "big") for chunk in bits)
+    digits = b"".join(format(bitmap, f"0{chunk_pages}b").encode() for bitmap in bitmaps)
     return bytearray(digits[:pages].translate(_FROM_DIGITS))
 
 

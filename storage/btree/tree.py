@@ -44,7 +44,7 @@ class Tree:
         "_capacity",
         "_entry_bytes_max",
         "_key_bytes_max",
-        "_small",
+        "_underflow_bytes",
         "changed_nodes",
         "commit_generation",
         "failure",
@@ -72,7 +72,8 @@ class Tree:
         self._capacity = pages.page_bytes - HEAD_BYTES
         self._entry_bytes_max = entry_bytes_max(pages.page_bytes)
         self._key_bytes_max = key_bytes_max(pages.page_bytes)
-        self._small = self._capacity // 4
+        self._underflow_bytes = self._capacity // 4
+        """The body size below which a node is merged with a sibling, if both fit in one page."""
 
     @property
     def changed_bytes(self) -> int:
@@ -96,11 +97,11 @@ class Tree:
         """Sets the value of `key`. O(log n). Raises ValueError when the key is too long, and Corruption."""
         if self.failure is not None:
             raise self.failure
-        grown = len(key) + len(value) + LEAF_ENTRY_OVERHEAD_BYTES
+        entry_bytes = len(key) + len(value) + LEAF_ENTRY_OVERHEAD_BYTES
         stored: Value = value
-        if grown > self._entry_bytes_max or len(key) > self._key_bytes_max:
+        if entry_bytes > self._entry_bytes_max or len(key) > self._key_bytes_max:
             stored = self._make_overflow_value(key, value)
-            grown = len(key) + value_size_in_leaf(stored) + LEAF_ENTRY_OVERHEAD_BYTES
+            entry_bytes = len(key) + value_size_in_leaf(stored) + LEAF_ENTRY_OVERHEAD_BYTES
         generation = self.generation
         node = self.root
         if node.generation != generation:
@@ -122,7 +123,7 @@ class Tree:
         position = bisect_left(keys, key)
         if position < len(keys) and keys[position] == key:
             before = node.values[position]
-            node.size += grown - len(key) - LEAF_ENTRY_OVERHEAD_BYTES
+            node.size += entry_bytes - len(key) - LEAF_ENTRY_OVERHEAD_BYTES
             if type(before) is bytes:
                 node.size -= len(before)
             else:
@@ -132,7 +133,7 @@ class Tree:
         else:
             keys.insert(position, key)
             node.values.insert(position, stored)
-            node.size += grown
+            node.size += entry_bytes
         if node.size > self._capacity:
             self._split(node, path, appended=position == len(keys) - 1)
 
@@ -147,20 +148,21 @@ class Tree:
         key_bytes_max = self._key_bytes_max
         overflow_values: dict[bytes, Value] = {}
         for key, value in changes.items():
-            if value is not None and (
-                len(key) + len(value) + LEAF_ENTRY_OVERHEAD_BYTES > entry_bytes_max or len(key) > key_bytes_max
-            ):
+            if value is None:
+                continue
+            entry_bytes = len(key) + len(value) + LEAF_ENTRY_OVERHEAD_BYTES
+            if entry_bytes > entry_bytes_max or len(key) > key_bytes_max:
                 overflow_values[key] = self._make_overflow_value(key, value)
         keys = sorted(changes)
         count = len(keys)
         for leaf, start, end in self._group_by_leaf(keys):
-            reached = self._apply_to_leaf(leaf, keys, start, end, changes, overflow_values)
+            next_index = self._apply_to_leaf(leaf, keys, start, end, changes, overflow_values)
             merged = False
             if leaf.size > self._capacity:
                 path, _bound = self._path_to_leaf(leaf.keys[0])
-                self._split(leaf, path, appended=leaf.keys[-1] == keys[reached - 1])
-                merged = self._apply_with_leaf_lookup(keys, reached, end, changes, overflow_values)
-            elif leaf.size < self._small and leaf is not self.root:
+                self._split(leaf, path, appended=leaf.keys[-1] == keys[next_index - 1])
+                merged = self._apply_with_leaf_lookup(keys, next_index, end, changes, overflow_values)
+            elif leaf.size < self._underflow_bytes and leaf is not self.root:
                 path, _bound = self._path_to_leaf(keys[start])
                 self._fix_underflow(leaf, path)
                 merged = True
@@ -175,7 +177,7 @@ class Tree:
         fetch = self.pages.fetch
         count = len(keys)
         root = self._writable_root()
-        found = []
+        groups = []
         position = 0
         while position < count:
             key = keys[position]
@@ -193,9 +195,9 @@ class Tree:
                 node = child
             assert type(node) is Leaf
             end = count if bound is None else bisect_left(keys, bound, position)
-            found.append((node, position, end))
+            groups.append((node, position, end))
             position = end
-        return found
+        return groups
 
     def _apply_with_leaf_lookup(
         self, keys: list[bytes], start: int, end: int, changes: Changes, overflow_values: dict[bytes, Value]
@@ -209,7 +211,7 @@ class Tree:
             start = self._apply_to_leaf(leaf, keys, start, stop, changes, overflow_values)
             if leaf.size > self._capacity:
                 self._split(leaf, path, appended=leaf.keys[-1] == keys[start - 1])
-            elif leaf.size < self._small and path:
+            elif leaf.size < self._underflow_bytes and path:
                 self._fix_underflow(leaf, path)
                 merged = True
         return merged
@@ -243,11 +245,11 @@ class Tree:
         capacity = self._capacity
         size = leaf.size
         position = 0
-        number = start
-        while number < end and size <= capacity:
-            key = keys[number]
+        next_index = start
+        while next_index < end and size <= capacity:
+            key = keys[next_index]
             value = changes[key]
-            number += 1
+            next_index += 1
             position = bisect_left(leaf_keys, key, position)
             exists = position < len(leaf_keys) and leaf_keys[position] == key
             if exists:
@@ -272,7 +274,7 @@ class Tree:
                 leaf_keys.append(key)
                 values.append(stored)
         leaf.size = size
-        return number
+        return next_index
 
     def delete(self, key: bytes) -> None:
         """Removes `key` if it exists. O(log n). Raises Corruption."""
@@ -296,7 +298,7 @@ class Tree:
         self._fix_underflow(node, path)
 
     def _fix_underflow(self, node: Node, path: Path) -> None:
-        while path and node.size < self._small:
+        while path and node.size < self._underflow_bytes:
             branch, index = path.pop()
             self._merge_with_sibling(branch, index)
             node = branch
@@ -359,8 +361,12 @@ class Tree:
             self.changed_nodes += 1
             keys = node.keys
             if type(node) is Branch:
-                cut = len(keys) - 1 if at_right_edge else _split_index(map(len, keys), node.size, 18)
-                cut = max(1, min(cut, len(keys) - 2)) if len(keys) > 2 else 1
+                if at_right_edge:
+                    cut = len(keys) - 1
+                else:
+                    cut = _split_index(map(len, keys), node.size, BRANCH_KEY_OVERHEAD_BYTES + BRANCH_CHILD_BYTES)
+                # keys[cut] moves to the parent. Leave at least one key on each side if there are enough.
+                cut = max(1, min(cut, len(keys) - 2))
                 separator = keys[cut]
                 right = Branch(
                     generation, node.level, keys[cut + 1 :], node.children[cut + 1 :], node.seals[cut + 1 :], 0
@@ -371,16 +377,17 @@ class Tree:
             else:
                 assert type(node) is Leaf
                 cut = len(keys) - 1 if at_right_edge else len(keys) // 2
-                moved = leaf_size(keys[cut:], node.values[cut:], large=node.large)
-                if not node.size - self._capacity <= moved <= self._capacity:
+                moved_bytes = leaf_size(keys[cut:], node.values[cut:], large=node.large)
+                both_halves_fit = node.size - self._capacity <= moved_bytes <= self._capacity
+                if not both_halves_fit:
                     # The entry sizes are very uneven, so split by bytes instead of by count.
                     sizes = (len(key) + value_size_in_leaf(value) for key, value in zip(keys, node.values, strict=True))
                     cut = _split_index(sizes, node.size, LEAF_ENTRY_OVERHEAD_BYTES)
-                    moved = leaf_size(keys[cut:], node.values[cut:], large=node.large)
+                    moved_bytes = leaf_size(keys[cut:], node.values[cut:], large=node.large)
                 separator = _shortest_separator(keys[cut - 1], keys[cut])
-                right = Leaf(generation, keys[cut:], node.values[cut:], moved, node.large)
+                right = Leaf(generation, keys[cut:], node.values[cut:], moved_bytes, node.large)
                 del keys[cut:], node.values[cut:]
-                node.size -= moved
+                node.size -= moved_bytes
             if not path:
                 level = node.level + 1 if type(node) is Branch else 1
                 self.root = Branch(generation, level, [separator], [node, right], [0, 0], branch_size([separator], 2))

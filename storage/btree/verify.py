@@ -91,7 +91,8 @@ class _TreeVerifier:
         self._report = report
         self._values = values
         self._seen = bytearray(meta.pages)
-        self._last: bytes | None = None
+        self._last_key: bytes | None = None
+        """The last key of the leaves checked so far, or None before the first key."""
         self._has_unreachable_pages = False
         """True if some pages were unreachable, so unvisited pages are not necessarily leaked."""
 
@@ -128,10 +129,11 @@ class _TreeVerifier:
     def _check_space_map(self, state: bytearray) -> None:
         """Checks that each page is either referenced or marked free, but not both."""
         self._report.free_pages = state.count(FREE)
-        for page, (free, seen) in enumerate(zip(state, self._seen, strict=True)):
-            if free == FREE and seen:
+        for page, (page_state, seen) in enumerate(zip(state, self._seen, strict=True)):
+            is_free = page_state == FREE
+            if is_free and seen:
                 self._record_fault(page, "it is in use, but marked free")
-            elif free != FREE and not seen and not self._has_unreachable_pages:
+            elif not is_free and not seen and not self._has_unreachable_pages:
                 self._record_fault(page, "it is unreferenced, but marked in use")
 
     def _check_subtree(self, page: int, seal: int, level: int, low: bytes | None, high: bytes | None) -> None:
@@ -146,10 +148,7 @@ class _TreeVerifier:
         assert type(node) is Branch
         self._report.branch_pages += 1
         bounds = [low, *node.keys, high]
-        inner = node.keys
-        if any(one >= other for one, other in pairwise(inner)) or (
-            inner and ((low is not None and inner[0] <= low) or (high is not None and inner[-1] >= high))
-        ):
+        if not _are_separators_ordered(node.keys, low, high):
             self._record_fault(page, "its separators are out of order")
         for index, child in enumerate(node.children):
             assert isinstance(child, int)
@@ -163,7 +162,8 @@ class _TreeVerifier:
         except Corruption as error:
             self._record_fault(page, str(error))
             return None
-        if (node.level if type(node) is Branch else 0) != level:
+        node_level = node.level if type(node) is Branch else 0
+        if node_level != level:
             self._record_fault(page, f"it is not of level {level}")
             return None
         return node
@@ -177,17 +177,15 @@ class _TreeVerifier:
         report.key_bytes += sum(map(len, keys))
         if any(one >= other for one, other in pairwise(keys)):
             self._record_fault(page, "its keys are out of order")
-        if keys and (
-            (low is not None and keys[0] < low)
-            or (high is not None and keys[-1] >= high)
-            or (self._last is not None and keys[0] <= self._last)
-        ):
-            self._record_fault(page, "its keys are outside the range that its parent assigns")
         if keys:
-            self._last = keys[-1]
-        if leaf_size(keys, leaf.values) != leaf.size or any(
-            len(key) > key_bytes_max(self._meta.page_bytes) for key in keys
-        ):
+            starts_too_low = low is not None and keys[0] < low
+            ends_too_high = high is not None and keys[-1] >= high
+            overlaps_previous_leaf = self._last_key is not None and keys[0] <= self._last_key
+            if starts_too_low or ends_too_high or overlaps_previous_leaf:
+                self._record_fault(page, "its keys are outside the range that its parent assigns")
+            self._last_key = keys[-1]
+        has_oversized_key = any(len(key) > key_bytes_max(self._meta.page_bytes) for key in keys)
+        if leaf_size(keys, leaf.values) != leaf.size or has_oversized_key:
             self._record_fault(page, "its entry sizes are invalid")
         for value in leaf.values:
             if type(value) is OverflowValue:
@@ -200,10 +198,10 @@ class _TreeVerifier:
         count = overflow_page_count(large.length, self._meta.page_bytes)
         self._report.large_pages += count
         self._report.value_bytes += large.length
-        once = True
+        is_referenced_once = True
         for page in range(large.page, large.page + count):
-            once &= self._mark_referenced(page)
-        if not once or not self._values:
+            is_referenced_once &= self._mark_referenced(page)
+        if not is_referenced_once or not self._values:
             return
         try:
             self._pages.load_value(large)
@@ -224,3 +222,14 @@ class _TreeVerifier:
     def _record_fault(self, page: int, what: str) -> None:
         if len(self._report.faults) < FAULTS_MAX:
             self._report.faults.append(TreeCorruption(page * self._meta.page_bytes, page, what))
+
+
+def _are_separators_ordered(separators: list[bytes], low: bytes | None, high: bytes | None) -> bool:
+    """Returns whether a branch's separators ascend strictly and are strictly between its bounds."""
+    if not separators:
+        return True
+    if low is not None and separators[0] <= low:
+        return False
+    if high is not None and separators[-1] >= high:
+        return False
+    return all(left < right for left, right in pairwise(separators))

@@ -97,14 +97,14 @@ class Log:
             raise ValueError(f"a batch up to {last_offset} cannot follow one up to {first_offset - 1}")
         size_bytes = sum(map(len, parts))
         active = self._active
-        if active.size_bytes and (
-            active.size_bytes + size_bytes > self.options.segment_bytes
-            or timestamp_ms - active.first_timestamp_ms >= self.options.segment_ms
-        ):
-            active = self._roll_segment()
+        if active.size_bytes:
+            is_full = active.size_bytes + size_bytes > self.options.segment_bytes
+            if is_full or timestamp_ms - active.first_timestamp_ms >= self.options.segment_ms:
+                active = self._roll_segment()
         position = active.size_bytes
         if not position:
             active.first_timestamp_ms = timestamp_ms
+        # The header may span several parts.
         head = b"".join([part[: self._head_bytes] for part in parts])
         active.sum = google_crc32c.extend(active.sum, head[: self._head_bytes])
         if position >= active.index.next_position:
@@ -132,17 +132,17 @@ class Log:
                 return []
             try:
                 segment, index = await self._locate_segment(offset)
-                written = self._tail.first_position_in_segment(self._reader.path(self.name, segment))
-                if written is None:
-                    written = segment.size_bytes
-                found = await self._reader.read(self.name, segment, written, index, offset, bytes_max, before)
+                written_bytes = self._tail.first_position_in_segment(self._reader.path(self.name, segment))
+                if written_bytes is None:
+                    written_bytes = segment.size_bytes
+                batches = await self._reader.read(self.name, segment, written_bytes, index, offset, bytes_max, before)
             except LogCorrupted as damage:
                 if self._was_segment_removed(offset, damage.segment):
                     continue
                 self._reader.corruptions[damage.path] = damage
                 raise
-            if found is not None:
-                return [found] if found else []
+            if batches is not None:
+                return [batches] if batches else []
             # Compaction removed everything after the offset in this segment.
             offset = segment.end
 
@@ -152,7 +152,10 @@ class Log:
         Raises LogCorrupted and OSError.
         """
         offset = after
-        while (offset := self._skip_older_segments(max(offset, self._start), timestamp_ms)) < self._end:
+        while True:
+            offset = self._skip_older_segments(max(offset, self._start), timestamp_ms)
+            if offset >= self._end:
+                return None
             try:
                 segment, index = await self._locate_segment(offset)
                 offset = max(offset, index.scan_start_for_timestamp(timestamp_ms))
@@ -176,7 +179,6 @@ class Log:
                 if not self._was_segment_removed(offset, damage.segment):
                     self._reader.corruptions[damage.path] = damage
                     raise
-        return None
 
     def advance_start(self, offset: int, *, files_from: int | None = None) -> None:
         """Advances the log start to `offset`, unless it is already later.
@@ -190,8 +192,12 @@ class Log:
             self._start = offset
             if offset == self._end and self._active.size_bytes:
                 self._roll_segment()
-        needed = self._start if files_from is None else min(self._start, files_from)
-        count = next((n for n, segment in enumerate(self._sealed) if segment.end > needed), len(self._sealed))
+        keep_from = self._start if files_from is None else min(self._start, files_from)
+        count = 0
+        for segment in self._sealed:
+            if segment.end > keep_from:
+                break
+            count += 1
         self._discard_segments(self._sealed[:count])
         self._sealed = self._sealed[count:]
 
@@ -214,10 +220,12 @@ class Log:
         The swap is atomic: the old files stay valid until the next checkpoint is stored. Raises ValueError if `old` are
         not segments of this log, or if `new` does not cover the same offsets with a higher revision.
         """
-        at = next((n for n, segment in enumerate(self._sealed) if segment == old[0]), 0)
+        matches = (position for position, segment in enumerate(self._sealed) if segment == old[0])
+        at = next(matches, 0)  # Without a match, the next check fails.
         if self._sealed[at : at + len(old)] != tuple(old):
             raise ValueError(f"{self.name}: the segments to replace are not there")
-        if (new.first_offset, new.end) != (old[0].first_offset, old[-1].end) or new.revision <= old[0].revision:
+        has_same_offsets = new.first_offset == old[0].first_offset and new.end == old[-1].end
+        if not has_same_offsets or new.revision <= old[0].revision:
             raise ValueError(f"{self.name}: {new} does not fit into the place of {old}")
         self._discard_segments(old)
         self._sealed = (*self._sealed[:at], new, *self._sealed[at + len(old) :])
@@ -230,11 +238,10 @@ class Log:
     def save_index(self, stored: Segment) -> None:
         """Schedules a save of the index of `stored`, a prefix of the active segment, once per SAVE_INDEX_BYTES."""
         active = self._active
-        if (
-            stored.first_offset == active.first_offset
-            and stored.size_bytes - active.saved_bytes >= SAVE_INDEX_BYTES
-            and active.unindexed is None
-        ):
+        is_active = stored.first_offset == active.first_offset
+        has_grown = stored.size_bytes - active.saved_bytes >= SAVE_INDEX_BYTES
+        is_fully_indexed = active.unindexed is None
+        if is_active and has_grown and is_fully_indexed:
             active.saved_bytes = stored.size_bytes
             self._reader.queue_index_save(self.name, stored, active.index)
 
@@ -270,7 +277,8 @@ class Log:
         `timestamp_ms`. Returns the log end offset if there is no such segment.
         """
         for segment in (*self._sealed, self._active.to_segment(self._end)):
-            if segment.end > offset and (segment.timestamp_ms >= timestamp_ms or segment.timestamp_ms < 0):
+            has_no_timestamps = segment.timestamp_ms < 0
+            if segment.end > offset and (has_no_timestamps or segment.timestamp_ms >= timestamp_ms):
                 return max(offset, segment.first_offset)
         return self._end
 
@@ -291,14 +299,15 @@ class Log:
         active = self._active
         if offset >= active.first_offset:
             if active.unindexed is not None:
-                before = await self._reader.get_index(self.name, active.unindexed)
-                if active.unindexed is not None:
+                prefix_index = await self._reader.get_index(self.name, active.unindexed)
+                if active.unindexed is not None:  # Another read may have completed the index during the wait.
                     self._reader.evict_segment(self.name, active.unindexed)
-                    before.extend(active.index)
-                    active.index = before
+                    prefix_index.extend(active.index)
+                    active.index = prefix_index
                     active.unindexed = None
             return active.to_segment(self._end), active.index
-        segment = self._sealed[max(0, bisect_right(self._sealed, offset, key=_first_offset) - 1)]
+        position = bisect_right(self._sealed, offset, key=_first_offset) - 1
+        segment = self._sealed[max(0, position)]
         if self._tail.has_unwritten_data and segment.end > self._tail.start:
             # The index may have to be rebuilt from the file.
             await self._writer.write()

@@ -70,28 +70,33 @@ class SegmentReader:
         """
         if not written:
             return None
+        # `data` holds the file's bytes from `position`. The current batch is at `at` in `data`, and should start with
+        # the offset `expected`.
         expected, position = index.find(offset)
         data = b""
         at = 0
+        is_compacted = segment.revision != 0
 
         def parse_current_header() -> BatchHeader:
             head = self.framing.parse_header(data, at)
             # The batch checksum does not cover the first offset, so check it against the previous batch. Compaction
             # leaves gaps.
-            if head is None or head.first_offset < expected or (head.first_offset > expected and not segment.revision):
+            if head is None or head.first_offset < expected or (head.first_offset > expected and not is_compacted):
                 raise self.corruption_error(log, segment, position + at, f"there is no batch with offset {expected}")
-            if segment.revision and head.last_offset >= segment.end:
+            if is_compacted and head.last_offset >= segment.end:
                 raise self.corruption_error(log, segment, position + at, "a batch is beyond the segment's end")
             return head
 
         async def verify_skipped() -> None:
             """Verifies the batch before a gap or the segment's end. No later offset confirms its last offset."""
             if skipped is not None:
-                content = await self._read_bytes(log, segment, *skipped)
-                if len(content) < skipped[1] or not self.framing.is_intact(content, 0, skipped[1]):
-                    raise self.corruption_error(log, segment, skipped[0], "a batch fails its checksum")
+                batch_position, batch_bytes = skipped
+                content = await self._read_bytes(log, segment, batch_position, batch_bytes)
+                if len(content) < batch_bytes or not self.framing.is_intact(content, 0, batch_bytes):
+                    raise self.corruption_error(log, segment, batch_position, "a batch fails its checksum")
 
-        skipped: tuple[int, int] | None = None
+        # Skip the batches that end before `offset`.
+        skipped: tuple[int, int] | None = None  # The position and size of the last skipped batch.
         while True:
             if at + self.framing.header_bytes > len(data):
                 position += at
@@ -116,6 +121,7 @@ class SegmentReader:
             data = await self._read_bytes(log, segment, position, min(head.size_bytes, written - position))
             if len(data) < head.size_bytes:
                 raise self.corruption_error(log, segment, position, "a batch is cut short")
+        # Verify the batches to return.
         start = at
         stop = min(len(data), start + max(bytes_max, head.size_bytes))
         for number in count(1):
@@ -134,15 +140,15 @@ class SegmentReader:
             head = parse_current_header()
             if not number % BATCHES_PER_YIELD:
                 await asyncio.sleep(0)
-        found = memoryview(data)[start:at]
-        if segment.revision and position + at < written:
+        batches = memoryview(data)[start:at]
+        if is_compacted and position + at < written:
             # After a gap, only the next batch shows whether the last one's first offset is too high.
             if at + self.framing.header_bytes > len(data):
                 position = position + at
                 at = 0
                 data = await self._read_bytes(log, segment, position, self.framing.header_bytes)
             parse_current_header()
-        return found
+        return batches
 
     async def get_index(self, log: str, segment: Segment) -> SparseIndex:
         """Returns the index of a fully written segment. Raises LogCorrupted and OSError."""
@@ -201,7 +207,8 @@ class SegmentReader:
         """Writes the segment indexes that are not yet saved to their index files. Raises OSError."""
         for key, index in tuple(self._unsaved.items()):
             failpoint(BEFORE_INDEX)
-            await self._files.replace(self._index_path(*key), index.encode(key[1].extent))
+            log, segment = key
+            await self._files.replace(self._index_path(log, segment), index.encode(segment.extent))
             self._unsaved.pop(key, None)
 
     def evict_segment(self, log: str, segment: Segment) -> None:
@@ -221,7 +228,8 @@ class SegmentReader:
         self._indexes[key] = index
         self._index_bytes += index.size_bytes
         while self._index_bytes > self._index_bytes_max and len(self._indexes) > 1:
-            self._index_bytes -= self._indexes.popitem(last=False)[1].size_bytes
+            _key, evicted = self._indexes.popitem(last=False)
+            self._index_bytes -= evicted.size_bytes
 
     async def scan(
         self, log: str, segment: Segment, *, path: str = "", known: SegmentExtent = EMPTY_EXTENT, check: bool = False
@@ -236,8 +244,9 @@ class SegmentReader:
         position, checksum, greatest_ms = known
         length = SCAN_BYTES
         while position < segment.size_bytes:
-            data = await self._read_bytes(log, segment, position, min(length, segment.size_bytes - position), path)
-            if len(data) < min(length, segment.size_bytes - position):
+            read_bytes = min(length, segment.size_bytes - position)
+            data = await self._read_bytes(log, segment, position, read_bytes, path)
+            if len(data) < read_bytes:
                 raise self.corruption_error(log, segment, position + len(data), "the file is cut short")
             length = SCAN_BYTES
             at = 0
@@ -247,6 +256,7 @@ class SegmentReader:
                     raise self.corruption_error(log, segment, position + at, "there is no batch")
                 if check:
                     if at + head.size_bytes > len(data):
+                        # The next read starts at this batch and covers all of it.
                         length = max(SCAN_BYTES, head.size_bytes)
                         break
                     if not framing.is_intact(data, at, head.size_bytes):

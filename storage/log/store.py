@@ -99,7 +99,9 @@ class LogStore:
         corruptions = self._reader.corruptions
         for path, damage in tuple(corruptions.items()):
             log = self.logs.get(damage.log)
-            if log is None or all(self._reader.path(log.name, each) != path for each in log.capture_state().segments):
+            segments = () if log is None else log.capture_state().segments
+            is_in_use = any(self._reader.path(damage.log, segment) == path for segment in segments)
+            if not is_in_use:
                 del corruptions[path]
         return list(corruptions.values())
 
@@ -165,20 +167,23 @@ class LogStore:
     # Segments stored only on peers
 
     def local_segments(self, name: str) -> list[Segment]:
-        return [each for each in self.logs[name].capture_state().segments[:-1] if not self._is_remote(name, each)]
+        return [segment for segment in self._sealed_segments(name) if not self._is_remote(name, segment)]
+
+    def _sealed_segments(self, name: str) -> tuple[Segment, ...]:
+        return self.logs[name].capture_state().segments[:-1]
 
     @property
     def remote_segments(self) -> dict[str, list[Segment]]:
         """The sealed segments stored only on peers, by log name. `install_segment` makes one local again."""
+        names = dict.fromkeys(self._reader.remote_paths.values())
         return {
-            name: [each for each in self.logs[name].capture_state().segments[:-1] if self._is_remote(name, each)]
-            for name in dict.fromkeys(self._reader.remote_paths.values())
+            name: [segment for segment in self._sealed_segments(name) if self._is_remote(name, segment)]
+            for name in names
         }
 
     def size_bytes(self, name: str) -> int:
-        return sum(
-            each.size_bytes for each in self.logs[name].capture_state().segments if not self._is_remote(name, each)
-        )
+        segments = self.logs[name].capture_state().segments
+        return sum(segment.size_bytes for segment in segments if not self._is_remote(name, segment))
 
     def _is_remote(self, name: str, segment: Segment) -> bool:
         return self._reader.path(name, segment) in self._reader.remote_paths
@@ -194,18 +199,19 @@ class LogStore:
 
     def missing_segments(self, states: Mapping[str, LogState]) -> list[MissingSegment]:
         """Returns the segments that must be copied here before the logs can be restored. Raises ValueError."""
-        found: list[MissingSegment] = []
+        missing: list[MissingSegment] = []
         for name, state in states.items():
             validate_log_state(name, state)
-            own = self._intact_segments(name)
+            local_segments = self._intact_segments(name)
             for segment in state.segments:
-                local = own.get(segment.data_name(name))
-                if segment.size_bytes and local != segment:
-                    has_grown = local is not None and local.size_bytes < segment.size_bytes
-                    found.append(
-                        MissingSegment(name, segment, local.size_bytes if local is not None and has_grown else 0)
-                    )
-        return found
+                local = local_segments.get(segment.data_name(name))
+                if not segment.size_bytes or local == segment:
+                    continue
+                position = 0
+                if local is not None and local.size_bytes < segment.size_bytes:
+                    position = local.size_bytes
+                missing.append(MissingSegment(name, segment, position))
+        return missing
 
     def _intact_segments(self, name: str) -> dict[str, Segment]:
         """Returns a log's segments by file name, excluding those known to be corrupt."""
@@ -213,7 +219,8 @@ class LogStore:
         if log is None:
             return {}
         corruptions = self._reader.corruptions
-        intact = (each for each in log.capture_state().segments if self._reader.path(name, each) not in corruptions)
+        segments = log.capture_state().segments
+        intact = (segment for segment in segments if self._reader.path(name, segment) not in corruptions)
         return {segment.data_name(name): segment for segment in intact}
 
     async def read_segment(self, name: str, segment: Segment, position: int, length: int) -> bytes:
@@ -238,13 +245,16 @@ class LogStore:
         or comes from `missing_segments`. Raises LogCorrupted if the contents do not match `segment`, ValueError and
         OSError.
         """
-        validate_log_state(name, LogState(segment.first_offset, (segment, Segment(segment.end, segment.end))))
+        # A valid state ends with an active segment.
+        empty_active = Segment(segment.end, segment.end)
+        validate_log_state(name, LogState(segment.first_offset, (segment, empty_active)))
         path = self._reader.path(name, segment)
         known = EMPTY_EXTENT
         if position:
             # Append to the local file. After a crash, the added bytes are truncated again.
             local = self._intact_segments(name).get(segment.data_name(name))
-            known = local.extent if local is not None else known
+            if local is not None:
+                known = local.extent
             if known.size_bytes != position:
                 raise ValueError(f"{name}: there are not {position} bytes of {segment}")
             await self._writer.write()
@@ -288,9 +298,9 @@ class LogStore:
             validate_log_state(name, state)
         self.logs = {name: Log(name, state, self._writer, self._reader) for name, state in states.items()}
         corruptions = self._reader.corruptions
-        absent = self._reader.remote_paths
+        remote_paths = self._reader.remote_paths
         corruptions.clear()
-        absent.clear()
+        remote_paths.clear()
         unknown = dict.fromkeys(await self._disk.list(self._reader.directory))
         for name, state in states.items():
             for segment in state.segments:
@@ -301,7 +311,7 @@ class LogStore:
                     if not is_sealed:
                         await self._truncate_to_checkpoint(name, segment)
                 elif is_sealed and self._reader.read_remote is not None:
-                    absent[self._reader.path(name, segment)] = name
+                    remote_paths[self._reader.path(name, segment)] = name
                 else:
                     damage = self._reader.corruption_error(name, segment, 0, "the file is missing")
                     corruptions[damage.path] = damage
@@ -312,10 +322,10 @@ class LogStore:
     async def _truncate_to_checkpoint(self, name: str, segment: Segment) -> None:
         path = self._reader.path(name, segment)
         # Read one byte past the expected end: a small read is cheaper than querying the size.
-        found = await self._files.read(path, 2, segment.size_bytes - 1)
-        if not found:
+        last_bytes = await self._files.read(path, 2, segment.size_bytes - 1)
+        if not last_bytes:
             self._reader.corruptions[path] = self._reader.corruption_error(
                 name, segment, segment.size_bytes, "the file is cut short"
             )
-        elif len(found) > 1:
+        elif len(last_bytes) > 1:
             await self._files.truncate(path, segment.size_bytes)

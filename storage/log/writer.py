@@ -58,12 +58,15 @@ class LogWriter:
         self._memory_bytes = 0
         self._waiting_bytes = 0
         self._waiting: dict[LogTailCache, None] = {}
+        """The tails that have unwritten batches. `_waiting_bytes` is the memory size of those batches."""
         self._recent: deque[LogTailCache] = deque()
         """The `LogTailCache` (the end of a log) to which each in-memory batch belongs, in append order."""
         self._dirty: dict[str, None] = {}
+        """The paths of the files that the next `persist` must sync."""
         self.obsolete: dict[str, None] = {}
         """Names of files that no log uses any more, but that the last checkpoint may still refer to."""
         self._names_changed = False
+        """Whether a file was created, so that the next `persist` must sync the directory."""
         self._writing = asyncio.Lock()
         self._syncing = asyncio.Lock()
         self._background: asyncio.Task[None] | None = None
@@ -83,8 +86,8 @@ class LogWriter:
         self._waiting[tail] = None
         self._memory_bytes += size_bytes
         self._waiting_bytes += size_bytes
-        enough = min(len(self._waiting) * WRITE_THRESHOLD_BYTES, self._memory_bytes_max // 4)
-        if self._background is None and self._waiting_bytes > enough:
+        threshold_bytes = min(len(self._waiting) * WRITE_THRESHOLD_BYTES, self._memory_bytes_max // 4)
+        if self._background is None and self._waiting_bytes > threshold_bytes:
             self._background = self._spawn(self._write_pending)
             self._background.add_done_callback(self._on_background_done)
 
@@ -143,16 +146,16 @@ class LogWriter:
     async def _write_pending(self) -> None:
         async with self._writing:
             waiting, self._waiting = self._waiting, {}
-            written_now = 0
+            bytes_since_yield = 0
             for tail in waiting:
                 batches = tail.unwritten_batches()
                 for path, group in groupby(batches, _path):
-                    written_now += await self._write_segment(path, list(group))
+                    bytes_since_yield += await self._write_segment(path, list(group))
                 tail.mark_written(len(batches))
                 self._waiting_bytes -= sum(batch.size_bytes + BATCH_OVERHEAD_BYTES for batch in batches)
                 self._evict_written_batches()
-                if written_now > YIELD_BYTES:
-                    written_now = 0
+                if bytes_since_yield > YIELD_BYTES:
+                    bytes_since_yield = 0
                     await asyncio.sleep(0)
             await self._reader.save_indexes()
 
@@ -188,7 +191,7 @@ class LogWriter:
     def _evict_written_batches(self) -> None:
         while self._memory_bytes > self._memory_bytes_max and self._recent:
             size_bytes = self._recent[0].evict_oldest()
-            if size_bytes < 0:
+            if size_bytes < 0:  # The oldest batch is not written yet.
                 return
             self._recent.popleft()
             self._memory_bytes -= size_bytes + BATCH_OVERHEAD_BYTES

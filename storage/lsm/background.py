@@ -73,7 +73,7 @@ class BackgroundWork:
         self._closed = False
         self._runs_merged_before = 0
         """The value of `counters.runs_merged` when the last compaction started."""
-        self._pressure = compute_backlog(version.table_metas, options)
+        self._compaction_backlog = compute_backlog(version.table_metas, options)
         self._loop = asyncio.get_running_loop()
         self._is_quiet = False
         """Whether the engine is idle: no memtable has been flushed for `quiet_s` seconds."""
@@ -105,17 +105,17 @@ class BackgroundWork:
         if not frozen:
             return self._version.acquire_reference()
         newest = frozen[0]
-        found: asyncio.Future[Version] = asyncio.get_running_loop().create_future()
-        self._checkpoints[newest].append(found)
+        future: asyncio.Future[Version] = asyncio.get_running_loop().create_future()
+        self._checkpoints[newest].append(future)
         self.schedule_flush()
         try:
-            while not found.done():
+            while not future.done():
                 await self.wait_for_progress()
         except BaseException:
-            if not found.cancel():
-                found.result().release()
+            if not future.cancel():
+                future.result().release()
             raise
-        return found.result()
+        return future.result()
 
     def schedule_compaction(self) -> None:
         if "compact" not in self._tasks and self._pick_compaction() is not None:
@@ -134,7 +134,8 @@ class BackgroundWork:
         The merge is a task of the engine, because a cancelled caller must not interrupt an edit of the manifest.
         """
         await self.wait_for_compaction()
-        if (plan := pick_full_compaction(self._version.table_metas, self._options)) is not None:
+        plan = pick_full_compaction(self._version.table_metas, self._options)
+        if plan is not None:
             self._ensure_task_running("compact", partial(self._compact_fully, plan))
             task = self._tasks.get("compact")
             while task is not None and self._tasks.get("compact") is task:
@@ -157,8 +158,8 @@ class BackgroundWork:
     def write_delay_ms(self) -> float:
         """Returns the delay in milliseconds that throttles writes, or infinity if writes are stalled."""
         # A postponed compaction must not stop the deletions that would free the space for it.
-        pressure = CompactionBacklog(0, 0) if _SPACE_TASK in self._tasks else self._pressure
-        return compute_write_delay_ms(self.flush_backlog, pressure, self._options)
+        backlog = CompactionBacklog(0, 0) if _SPACE_TASK in self._tasks else self._compaction_backlog
+        return compute_write_delay_ms(self.flush_backlog, backlog, self._options)
 
     @property
     def flush_backlog(self) -> int:
@@ -169,12 +170,12 @@ class BackgroundWork:
     @property
     def backlog(self) -> int:
         """The number of memtables awaiting a flush, plus half the level-0 runs from the compaction trigger up."""
-        surplus_runs = max(0, self._pressure.level0_runs - self._options.level0_tables_compact + 1)
+        surplus_runs = max(0, self._compaction_backlog.level0_runs - self._options.level0_tables_compact + 1)
         return self.flush_backlog + surplus_runs // 2
 
     @property
     def compaction_backlog(self) -> CompactionBacklog:
-        return self._pressure
+        return self._compaction_backlog
 
     def fail(self, failure: OSError) -> None:
         if self._core.failure is None:
@@ -230,11 +231,19 @@ class BackgroundWork:
     # Flush
 
     async def _flush_all(self) -> None:
-        while sealed := [memtable for memtable in self._core.frozen_memtables() if memtable.sealed]:
+        while True:
+            sealed = [memtable for memtable in self._core.frozen_memtables() if memtable.sealed]
+            if not sealed:
+                return
             # A checkpoint must not include newer data, so newer memtables are flushed separately.
-            asked = [number for number, memtable in enumerate(sealed) if memtable in self._checkpoints]
+            checkpoint_positions = [
+                position for position, memtable in enumerate(sealed) if memtable in self._checkpoints
+            ]
+            if checkpoint_positions:
+                oldest_checkpoint = checkpoint_positions[-1]
+                sealed = sealed[oldest_checkpoint:]
             async with self._flushing:
-                await self._flush(sealed[asked[-1] :] if asked else sealed)
+                await self._flush(sealed)
 
     async def _flush(self, sealed: list[Memtable]) -> None:
         """Flushes `sealed`: the oldest frozen memtables, ordered newest first."""
@@ -251,9 +260,9 @@ class BackgroundWork:
         )
         failpoint(FLUSH_BUILT)
         await self._commit_edit(VersionEdit(added=tuple(metas)), lambda version: self._core.on_flushed(sealed, version))
-        for found in self._checkpoints.pop(sealed[0], ()):
-            if not found.done():
-                found.set_result(self._version.acquire_reference())
+        for future in self._checkpoints.pop(sealed[0], ()):
+            if not future.done():
+                future.set_result(self._version.acquire_reference())
         failpoint(FLUSH_DONE)
         self.counters.flushes += 1
         self.counters.flushed_bytes += sum(meta.size_bytes for meta in metas)
@@ -289,7 +298,9 @@ class BackgroundWork:
         while True:
             await asyncio.sleep(SPACE_POLL_INTERVAL_S)
             has_changed = self._count_deletions() != deletions or plan.inputs[0].number not in self._version.tables
-            if has_changed or await spare_bytes(self._tables.disk, self._tables.path) > size_bytes:
+            if has_changed:
+                return
+            if await spare_bytes(self._tables.disk, self._tables.path) > size_bytes:
                 return
 
     def _pick_compaction(self) -> CompactionPlan | None:
@@ -346,23 +357,23 @@ class BackgroundWork:
     async def _commit_edit(self, edit: VersionEdit, change: Callable[[Version], None]) -> None:
         """Opens the new tables, makes the edit durable, and switches reads to the new version."""
         async with self._editing:
-            present = self._version.tables
+            old_tables = self._version.tables
             opened: dict[int, Table] = {}
             for meta in edit.added:
-                if meta.number not in present:
+                if meta.number not in old_tables:
                     opened[meta.number] = await self._tables.open(meta)
             edit = VersionEdit(removed=edit.removed, added=edit.added, next_number=self._tables.next_number)
             await self._manifest.append(edit)
-            kept = {number: table for number, table in present.items() if number not in edit.removed}
+            new_tables = {number: table for number, table in old_tables.items() if number not in edit.removed}
             for meta in edit.added:
-                table = opened.get(meta.number) or present[meta.number]
+                table = opened.get(meta.number) or old_tables[meta.number]
                 # Updating a moved table in place is safe, because older versions have already built their runs.
                 table.meta = meta
-                kept[meta.number] = table
+                new_tables[meta.number] = table
             for number in edit.removed:
-                present[number].obsolete = number not in kept
-            self._version = Version(kept.values(), self._core.operator, self.counters)
-            self._pressure = compute_backlog(self._version.table_metas, self._options)
+                old_tables[number].obsolete = number not in new_tables
+            self._version = Version(new_tables.values(), self._core.operator, self.counters)
+            self._compaction_backlog = compute_backlog(self._version.table_metas, self._options)
             change(self._version)
         self._notify_progress()
         self.schedule_cleanup()

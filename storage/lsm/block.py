@@ -45,7 +45,8 @@ _CRC = struct.Struct("<I")
 _CRC_RESIDUE = 0x48674BC7
 """The CRC32C of any data followed by its own CRC, which allows verification without slicing."""
 _MIX = 0x9E3779B97F4A7C15
-_PAIR = (struct.Struct("<HH"), struct.Struct("<II"))
+_OFFSET_PAIR = (struct.Struct("<HH"), struct.Struct("<II"))
+"""The formats of two adjacent offsets, indexed by whether the offsets are wide."""
 _PREFIX_SHARE = 8
 """A block strips a common key prefix only if its length is at least the entry size divided by this."""
 _LAST_BYTE_PROBES_MAX = 8
@@ -79,66 +80,68 @@ def _offsets_struct(wide: bool, count: int) -> struct.Struct:
 
 _layout_cache: dict[bytes, BlockLayout] = {}
 """A cache of parsed block layouts by block header. Most blocks of a table have the same header."""
-_SHAPES_MAX = 1024
+_LAYOUTS_MAX = 1024
 
 
 class Block:
     """A block in its encoded form, with a verified checksum."""
 
-    __slots__ = ("_data", "_keys", "_shape", "_tails", "used")
+    __slots__ = ("_data", "_keys", "_last_bytes", "_layout", "used")
 
-    def __init__(self, shape: BlockLayout, data: bytes) -> None:
-        self._shape = shape
+    def __init__(self, layout: BlockLayout, data: bytes) -> None:
+        self._layout = layout
         self._data = data
         self._keys: Sequence[bytes] | None = None
-        self._tails: bytes | None = None
+        """The decoded keys, cached by the first lookup if their lengths vary."""
+        self._last_bytes: bytes | None = None
+        """The last byte of each key, cached by the first lookup if all keys have the same length."""
         self.used = False
         """The reference bit that the block cache uses for CLOCK eviction."""
 
     @property
     def count(self) -> int:
-        return self._shape.count
+        return self._layout.count
 
     @property
     def is_plain(self) -> bool:
         """Whether the block has only ordinary values: no tombstones, merge operands or expiring values."""
-        return self._shape.plain
+        return self._layout.plain
 
     @property
     def charge_bytes(self) -> int:
         """The memory in bytes that the block cache charges for this block, including its search structures."""
-        shape = self._shape
-        own = len(self._data) + shape.count + _BLOCK_OVERHEAD_BYTES
-        if not shape.is_shareable:
-            own += _LAYOUT_BYTES
-        if not shape.find_bytes:
-            own += shape.keys_end - shape.keys_at + shape.count * (_KEY_OVERHEAD_BYTES + shape.prefix_bytes)
-        return own
+        layout = self._layout
+        size_bytes = len(self._data) + layout.count + _BLOCK_OVERHEAD_BYTES
+        if not layout.is_shareable:
+            size_bytes += _LAYOUT_BYTES
+        if not layout.find_bytes:
+            size_bytes += layout.keys_end - layout.keys_at + layout.count * (_KEY_OVERHEAD_BYTES + layout.prefix_bytes)
+        return size_bytes
 
     def keys(self) -> Sequence[bytes]:
         """Returns all keys in the block in O(count) time. Raises ValueError."""
-        shape = self._shape
+        layout = self._layout
         keys: Sequence[bytes]
-        if shape.key_bytes == LENGTHS_VARY:
-            keys = _split_column(self._data, shape.keys_at, shape.count, shape.wide_keys)
+        if layout.key_bytes == LENGTHS_VARY:
+            keys = _split_column(self._data, layout.keys_at, layout.count, layout.wide_keys)
         else:
-            keys = _cell_struct(shape.key_bytes, shape.count).unpack_from(self._data, shape.keys_at)
-        if shape.prefix_bytes:
-            prefix = self._data[HEADER_BYTES : HEADER_BYTES + shape.prefix_bytes]
+            keys = _cell_struct(layout.key_bytes, layout.count).unpack_from(self._data, layout.keys_at)
+        if layout.prefix_bytes:
+            prefix = self._data[HEADER_BYTES : HEADER_BYTES + layout.prefix_bytes]
             return [prefix + key for key in keys]
         return keys
 
     def entries(self) -> Sequence[Entry]:
         """Returns the entry of each key. Raises ValueError. O(count), in C for fixed-length values."""
-        shape = self._shape
+        layout = self._layout
         values: Sequence[bytes]
-        if shape.value_bytes == LENGTHS_VARY:
-            values = _split_column(self._data, shape.values_at, shape.count, shape.wide_values)
+        if layout.value_bytes == LENGTHS_VARY:
+            values = _split_column(self._data, layout.values_at, layout.count, layout.wide_values)
         else:
-            values = _cell_struct(shape.value_bytes, shape.count).unpack_from(self._data, shape.values_at)
-        if shape.plain:
+            values = _cell_struct(layout.value_bytes, layout.count).unpack_from(self._data, layout.values_at)
+        if layout.plain:
             return values
-        kinds = self._data[shape.keys_end : shape.keys_end + shape.count]
+        kinds = self._data[layout.keys_end : layout.keys_end + layout.count]
         # Scans and compactions run this for each entry. A loop with `if` statements takes 5% longer.
         return [
             value if kind == VALUE else None if kind == DELETED and not value else decode_entry(kind, value)
@@ -152,80 +155,78 @@ class Block:
         end = len(keys) if high is None else bisect_left(keys, high, start)
         if end - start == len(keys):
             return keys, self.entries()
-        shape = self._shape
-        if not shape.plain:
+        layout = self._layout
+        if not layout.plain:
             return keys[start:end], self.entries()[start:end]
-        if shape.value_bytes == LENGTHS_VARY:
-            return keys[start:end], _split_column(
-                self._data, shape.values_at, shape.count, shape.wide_values, start, end
-            )
-        at = shape.values_at + start * shape.value_bytes
-        return keys[start:end], _cell_struct(shape.value_bytes, end - start).unpack_from(self._data, at)
+        if layout.value_bytes == LENGTHS_VARY:
+            values = _split_column(self._data, layout.values_at, layout.count, layout.wide_values, start, end)
+            return keys[start:end], values
+        at = layout.values_at + start * layout.value_bytes
+        return keys[start:end], _cell_struct(layout.value_bytes, end - start).unpack_from(self._data, at)
 
     def value_column(self) -> bytes:
-        return self._data[self._shape.values_at : self._shape.values_end]
+        return self._data[self._layout.values_at : self._layout.values_end]
 
     def columns(self) -> KeyEntryColumns:
         """Returns all keys and entries. Raises ValueError."""
-        return KeyEntryColumns(list(self.keys()), list(self.entries()), self._shape.plain)
+        return KeyEntryColumns(list(self.keys()), list(self.entries()), self._layout.plain)
 
     def find(self, key: bytes) -> Entry | NotFound:
         """Returns the entry of `key`, or NOT_FOUND if it is absent. Raises ValueError. At most O(log count)."""
         # Inlined fast path for blocks of fixed-length plain values: a hot read takes only about a microsecond, so every
         # step matters.
-        shape = self._shape
-        if len(key) != shape.quick_bytes:
+        layout = self._layout
+        if len(key) != layout.quick_bytes:
             return self._find_slow_path(key)
-        tails = self._tails
-        if tails is None:
-            tails = self._cache_key_last_bytes()
-        position = tails.find(key[-1])
+        last_bytes = self._last_bytes
+        if last_bytes is None:
+            last_bytes = self._cache_key_last_bytes()
+        position = last_bytes.find(key[-1])
         if position < 0:
             return NOT_FOUND
         data = self._data
-        if data.startswith(key, shape.keys_at + position * shape.quick_bytes):
-            at = shape.values_at + position * shape.value_bytes
-            return data[at : at + shape.value_bytes]
-        return self._find_by_last_byte(key, key, tails.find(key[-1], position + 1))
+        if data.startswith(key, layout.keys_at + position * layout.quick_bytes):
+            at = layout.values_at + position * layout.value_bytes
+            return data[at : at + layout.value_bytes]
+        return self._find_by_last_byte(key, key, last_bytes.find(key[-1], position + 1))
 
     def _cache_key_last_bytes(self) -> bytes:
         """Extracts and caches the last byte of each key, so that lookups can use a fast one-byte search."""
-        shape = self._shape
-        tails = self._tails = self._data[shape.tails_at : shape.keys_end : shape.find_bytes]
-        return tails
+        layout = self._layout
+        last_bytes = self._last_bytes = self._data[layout.tails_at : layout.keys_end : layout.find_bytes]
+        return last_bytes
 
     def _find_slow_path(self, key: bytes) -> Entry | NotFound:
-        shape = self._shape
-        if not shape.find_bytes:
+        layout = self._layout
+        if not layout.find_bytes:
             return self._find_by_bisection(key)
-        prefix_bytes = shape.prefix_bytes
-        if len(key) != prefix_bytes + shape.find_bytes:
+        prefix_bytes = layout.prefix_bytes
+        if len(key) != prefix_bytes + layout.find_bytes:
             return NOT_FOUND
         if not key.startswith(self._data[HEADER_BYTES : HEADER_BYTES + prefix_bytes]):
             return NOT_FOUND
-        return self._find_by_last_byte(
-            key, key[prefix_bytes:], (self._tails or self._cache_key_last_bytes()).find(key[-1])
-        )
+        last_bytes = self._last_bytes or self._cache_key_last_bytes()
+        return self._find_by_last_byte(key, key[prefix_bytes:], last_bytes.find(key[-1]))
 
     def _find_by_last_byte(self, key: bytes, suffix: bytes, position: int) -> Entry | NotFound:
         """Finds `key` among the keys with the same last byte, from `position`; falls back to binary search."""
         data = self._data
-        shape = self._shape
-        tails = self._tails
-        assert tails is not None
+        layout = self._layout
+        last_bytes = self._last_bytes
+        assert last_bytes is not None
         for _ in range(_LAST_BYTE_PROBES_MAX):
             if position < 0:
                 return NOT_FOUND
-            if data.startswith(suffix, shape.keys_at + position * shape.find_bytes):
+            if data.startswith(suffix, layout.keys_at + position * layout.find_bytes):
                 return self._entry_at(position)
-            position = tails.find(key[-1], position + 1)
+            position = last_bytes.find(key[-1], position + 1)
         return self._find_by_bisection(key)
 
     def _find_by_bisection(self, key: bytes) -> Entry | NotFound:
         keys = self._keys
         if keys is None:
             keys = self.keys()
-            if not self._shape.find_bytes:
+            if not self._layout.find_bytes:
                 # `charge_bytes` already includes this memory.
                 self._keys = keys
         position = bisect_left(keys, key)
@@ -234,19 +235,20 @@ class Block:
         return self._entry_at(position)
 
     def _entry_at(self, position: int) -> Entry:
-        shape = self._shape
-        size = shape.value_bytes
+        layout = self._layout
+        size = layout.value_bytes
         if size == LENGTHS_VARY:
-            wide = shape.wide_values
-            start, end = _PAIR[wide].unpack_from(self._data, shape.value_offsets_at + position * (4 if wide else 2))
+            wide = layout.wide_values
+            offset_bytes = 4 if wide else 2
+            start, end = _OFFSET_PAIR[wide].unpack_from(self._data, layout.value_offsets_at + position * offset_bytes)
         else:
             start = position * size
             end = start + size
-        at = shape.values_at
+        at = layout.values_at
         value = self._data[at + start : at + end]
-        if shape.plain:
+        if layout.plain:
             return value
-        kind = self._data[shape.keys_end + position]
+        kind = self._data[layout.keys_end + position]
         return value if kind == VALUE else decode_entry(kind, value)
 
 
@@ -273,17 +275,21 @@ def encode_block(
         values = entries  # type: ignore[assignment] # all are values, as checked above
     else:
         kinds, values = encode_entries(entries)
+    key_length, value_length = lengths
     prefix = b""
     if count > 1:
         prefix = _prefix_to_strip(keys, values)
         if prefix:
             skipped = len(prefix)
             keys = [key[skipped:] for key in keys]
-            lengths = (None if lengths[0] is None else lengths[0] - skipped, lengths[1])
-    key_bytes, key_offsets, key_column, wide = _encode_column(keys, lengths[0])
-    flags |= WIDE_KEYS * wide
-    value_bytes, value_offsets, value_column, wide = _encode_column(values, lengths[1])
-    flags |= WIDE_VALUES * wide
+            if key_length is not None:
+                key_length -= skipped
+    key_bytes, key_offsets, key_column, wide_keys = _encode_column(keys, key_length)
+    if wide_keys:
+        flags |= WIDE_KEYS
+    value_bytes, value_offsets, value_column, wide_values = _encode_column(values, value_length)
+    if wide_values:
+        flags |= WIDE_VALUES
     columns: tuple[bytes, ...] = (prefix, key_offsets, key_column, kinds, value_offsets, value_column)
     size = sum(map(len, columns))
     if size > BLOCK_BYTES_MAX or count > BLOCK_COUNT_MAX:
@@ -296,40 +302,41 @@ def encode_block(
 def decode_block(data: bytes, *, path: str, offset: int, table_id: int, kind: BlockKind = BlockKind.DATA) -> Block:
     """Verifies and wraps the complete block `data`, read at `offset` of the file `path`. Raises Corruption."""
     # Verify the checksum first, so that the remaining checks can trust the data.
-    if google_crc32c.extend((table_id * _MIX >> 16) + offset & 0xFFFFFFFF, data) != _CRC_RESIDUE:
+    seed = ((table_id * _MIX >> 16) + offset) & 0xFFFFFFFF  # `_crc_seed`, inlined.
+    if google_crc32c.extend(seed, data) != _CRC_RESIDUE:
         raise Corruption(path, offset, f"{kind.name.lower()} block: its checksum is wrong")
     header = data[:HEADER_BYTES]
-    shape = _layout_cache.get(header)
+    layout = _layout_cache.get(header)
     try:
-        if shape is None:
-            shape = _parse_layout(header, data)
-        elif len(data) != shape.payload_bytes + FRAME_BYTES:
-            raise ValueError(f"it says {shape.payload_bytes} bytes, and has {len(data) - FRAME_BYTES}")
-        if shape.kind != kind:
-            raise ValueError(f"it is of kind {shape.kind}")
+        if layout is None:
+            layout = _parse_layout(header, data)
+        elif len(data) != layout.payload_bytes + FRAME_BYTES:
+            raise ValueError(f"it says {layout.payload_bytes} bytes, and has {len(data) - FRAME_BYTES}")
+        if layout.kind != kind:
+            raise ValueError(f"it is of kind {layout.kind}")
     except ValueError as error:
         raise Corruption(path, offset, f"{kind.name.lower()} block: {error}") from error
-    return Block(shape, data)
+    return Block(layout, data)
 
 
 def _parse_layout(header: bytes, data: bytes) -> BlockLayout:
     """Parses a block's layout, and caches it if it can be shared. Raises ValueError."""
     if len(data) < FRAME_BYTES:
         raise ValueError("it is cut short")
-    shape = BlockLayout(header)
-    if len(data) != shape.payload_bytes + FRAME_BYTES:
-        raise ValueError(f"it says {shape.payload_bytes} bytes, and has {len(data) - FRAME_BYTES}")
-    shape.locate_columns(data)
-    if shape.is_shareable:
-        if len(_layout_cache) >= _SHAPES_MAX:
+    layout = BlockLayout(header)
+    if len(data) != layout.payload_bytes + FRAME_BYTES:
+        raise ValueError(f"it says {layout.payload_bytes} bytes, and has {len(data) - FRAME_BYTES}")
+    layout.locate_columns(data)
+    if layout.is_shareable:
+        if len(_layout_cache) >= _LAYOUTS_MAX:
             _layout_cache.clear()
-        _layout_cache[header] = shape
-    return shape
+        _layout_cache[header] = layout
+    return layout
 
 
 def _crc_seed(table_id: int, offset: int) -> int:
     # A CRC is injective in its seed, so a block at another offset of the same table never validates.
-    return (table_id * _MIX >> 16) + offset & 0xFFFFFFFF
+    return ((table_id * _MIX >> 16) + offset) & 0xFFFFFFFF
 
 
 def _encode_column(cells: Sequence[bytes], length: int | None) -> tuple[int, bytes, bytes, bool]:
@@ -339,20 +346,25 @@ def _encode_column(cells: Sequence[bytes], length: int | None) -> tuple[int, byt
         return length, b"", joined, False
     lengths = set(map(len, cells))
     if len(lengths) <= 1:
-        return (lengths.pop() if lengths else 0), b"", joined, False
+        common_length = lengths.pop() if lengths else 0
+        return common_length, b"", joined, False
     wide = len(joined) > 0xFFFF
-    return (LENGTHS_VARY, _offsets_struct(wide, len(cells)).pack(*accumulate(map(len, cells), initial=0)), joined, wide)
+    offsets = accumulate(map(len, cells), initial=0)
+    return LENGTHS_VARY, _offsets_struct(wide, len(cells)).pack(*offsets), joined, wide
 
 
 def _split_column(data: bytes, at: int, count: int, wide: bool, first: int = 0, end: int | None = None) -> list[bytes]:
     """Returns cells [first, end) of the `count`-cell column at byte `at`. `wide` selects the offset width."""
-    cutter = _offsets_struct(wide, count)
-    offsets = cutter.unpack_from(data, at - cutter.size)
-    if first or end is not None:
-        offsets = offsets[first : None if end is None else end + 1]
+    offsets_struct = _offsets_struct(wide, count)
+    offsets = offsets_struct.unpack_from(data, at - offsets_struct.size)
+    if end is not None:
+        offsets = offsets[first : end + 1]
+    elif first:
+        offsets = offsets[first:]
     cells = [data[at + start : at + stop] for start, stop in pairwise(offsets)]
+    has_leading_gap = offsets[0] != 0 and first == 0
     # Non-monotonic offsets give overlapping cells, whose lengths then sum to more than the total span.
-    if (offsets[0] and not first) or sum(map(len, cells)) != offsets[-1] - offsets[0]:
+    if has_leading_gap or sum(map(len, cells)) != offsets[-1] - offsets[0]:
         raise ValueError("its offsets do not ascend")
     return cells
 
@@ -360,11 +372,12 @@ def _split_column(data: bytes, at: int, count: int, wide: bool, first: int = 0, 
 def _prefix_to_strip(keys: Sequence[bytes], values: Sequence[bytes]) -> bytes:
     # Estimate from the first entry only. This affects efficiency, not correctness.
     first = keys[0]
-    worth = max(1, -(-(len(first) + len(values[0])) // _PREFIX_SHARE))
-    if not keys[-1].startswith(first[:worth]):
+    entry_bytes = len(first) + len(values[0])
+    prefix_bytes_min = max(1, -(-entry_bytes // _PREFIX_SHARE))
+    if not keys[-1].startswith(first[:prefix_bytes_min]):
         return b""
     shared = common_prefix_length(first, keys[-1])
-    return first[:shared] if shared >= worth else b""
+    return first[:shared] if shared >= prefix_bytes_min else b""
 
 
 def common_prefix_length(one: bytes, other: bytes) -> int:

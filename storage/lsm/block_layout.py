@@ -72,7 +72,7 @@ class BlockLayout:
             zero,
             flags,
             self.payload_bytes,
-            again,
+            payload_bytes_copy,
             self.count,
             self.prefix_bytes,
             self.key_bytes,
@@ -85,7 +85,7 @@ class BlockLayout:
         # Keys are distinct, so all but one take at least one byte.
         if (
             self.payload_bytes > BLOCK_BYTES_MAX
-            or again != self.payload_bytes
+            or payload_bytes_copy != self.payload_bytes
             or self.count > min(BLOCK_COUNT_MAX, self.payload_bytes + 1)
         ):
             raise ValueError("its header names sizes beyond the format's limits")
@@ -94,8 +94,9 @@ class BlockLayout:
         self.wide_values = bool(flags & WIDE_VALUES)
         self.find_bytes = 0 if self.key_bytes == LENGTHS_VARY else self.key_bytes
         """The length in bytes of every key without the shared prefix, or 0 if key lengths vary."""
-        quick = self.plain and not self.prefix_bytes and self.value_bytes != LENGTHS_VARY and self.find_bytes
-        self.quick_bytes = self.find_bytes if quick else -1
+        has_fixed_lengths = self.find_bytes != 0 and self.value_bytes != LENGTHS_VARY
+        has_fast_path = self.plain and not self.prefix_bytes and has_fixed_lengths
+        self.quick_bytes = self.find_bytes if has_fast_path else -1
         """The key length if all keys have one length and no prefix and all values have one length, otherwise -1."""
 
     def locate_columns(self, data: bytes) -> None:
@@ -103,18 +104,23 @@ class BlockLayout:
         end = HEADER_BYTES + self.payload_bytes
         at = HEADER_BYTES + self.prefix_bytes
         if self.key_bytes == LENGTHS_VARY:
-            at = self.keys_at = at + (4 if self.wide_keys else 2) * (self.count + 1)
+            offset_bytes = 4 if self.wide_keys else 2
+            at += offset_bytes * (self.count + 1)
+            self.keys_at = at
             at += self._read_last_offset(data, at, end, self.wide_keys)
         else:
             self.keys_at = at
             at += self.count * self.key_bytes
         self.keys_end = at
         self.tails_at = self.keys_at + self.find_bytes - 1
+        """The position of the first key's last byte, if all keys have the same length."""
         if not self.plain:
-            at += self.count
+            at += self.count  # The column of kinds has one byte per entry.
         self.value_offsets_at = at
         if self.value_bytes == LENGTHS_VARY:
-            at = self.values_at = at + (4 if self.wide_values else 2) * (self.count + 1)
+            offset_bytes = 4 if self.wide_values else 2
+            at += offset_bytes * (self.count + 1)
+            self.values_at = at
             at += self._read_last_offset(data, at, end, self.wide_values)
         else:
             self.values_at = at
@@ -127,7 +133,8 @@ class BlockLayout:
     def _read_last_offset(data: bytes, at: int, end: int, wide: bool) -> int:
         if at > end:
             raise ValueError("its offsets are cut short")
-        return int.from_bytes(data[at - (4 if wide else 2) : at], "little")
+        offset_bytes = 4 if wide else 2
+        return int.from_bytes(data[at - offset_bytes : at], "little")
 
     @property
     def is_shareable(self) -> bool:

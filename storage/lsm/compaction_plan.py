@@ -54,7 +54,9 @@ def pick_compaction(
     """
     levels = _group_by_level(tables, options.levels)
     plan = _pick_leveled(levels, options) or _pick_read_triggered(levels, options, runs_merged)
-    return plan or (_pick_when_idle(levels, options) if is_quiet else None)
+    if plan is None and is_quiet:
+        return _pick_when_idle(levels, options)
+    return plan
 
 
 def pick_full_compaction(tables: Sequence[TableMeta], options: LsmOptions) -> CompactionPlan | None:
@@ -70,11 +72,11 @@ def compute_backlog(tables: Iterable[TableMeta], options: LsmOptions) -> Compact
     levels = _group_by_level(tables, options.levels)
     runs = len({meta.run for meta in levels[0]})
     pending = sum(meta.size_bytes for meta in levels[0]) if runs >= options.level0_tables_compact else 0
-    carried = pending
+    excess_bytes = pending  # The bytes that the previous level must move into the next one.
     for level in range(1, options.levels - 1):
-        above = carried + _total_size(levels[level]) - level_target_bytes(level, options)
-        carried = max(0, above)
-        pending += carried
+        level_bytes = excess_bytes + _total_size(levels[level])
+        excess_bytes = max(0, level_bytes - level_target_bytes(level, options))
+        pending += excess_bytes
     return CompactionBacklog(runs, pending)
 
 
@@ -117,10 +119,12 @@ def _total_size(tables: Iterable[TableMeta]) -> int:
 
 
 def _pick_leveled(levels: list[list[TableMeta]], options: LsmOptions) -> CompactionPlan | None:
-    scores = [len({meta.run for meta in levels[0]}) / options.level0_tables_compact]
-    scores += [
-        _total_size(levels[level]) / level_target_bytes(level, options) for level in range(1, options.levels - 1)
-    ]
+    # A level with a score of 1 or more has reached its target.
+    level0_runs = len({meta.run for meta in levels[0]})
+    scores = [level0_runs / options.level0_tables_compact]
+    for level in range(1, options.levels - 1):
+        target_bytes = level_target_bytes(level, options)
+        scores.append(_total_size(levels[level]) / target_bytes)
     level = max(range(len(scores)), key=scores.__getitem__)
     if scores[level] < 1:
         return _pick_tombstone_heavy(levels, options)
@@ -134,8 +138,11 @@ def _pick_tombstone_heavy(levels: list[list[TableMeta]], options: LsmOptions) ->
     """Picks a table that consists mostly of tombstones, to reclaim the space of the data that they delete."""
     for level in range(1, options.levels - 1):
         for meta in levels[level]:
-            mostly = (meta.deletions + meta.range_deletes) * DELETIONS_SHARE >= max(1, meta.entries)
-            if mostly and any(_overlapping_tables(deeper, meta.low, meta.high) for deeper in levels[level + 1 :]):
+            tombstones = meta.deletions + meta.range_deletes
+            is_mostly_tombstones = tombstones * DELETIONS_SHARE >= max(1, meta.entries)
+            if not is_mostly_tombstones:
+                continue
+            if any(_overlapping_tables(deeper, meta.low, meta.high) for deeper in levels[level + 1 :]):
                 return _plan_compaction_into_level([meta], levels, level + 1)
     return None
 
@@ -172,17 +179,19 @@ def _pick_when_idle(levels: list[list[TableMeta]], options: LsmOptions) -> Compa
         return None
     sources = _oldest_level0_tables(levels, options)
     plan = _plan_compaction_into_level(sources, levels, 1)
-    return plan if len(plan.inputs) > 1 and _total_size(plan.inputs) <= 2 * _total_size(sources) else None
+    if len(plan.inputs) > 1 and _total_size(plan.inputs) <= 2 * _total_size(sources):
+        return plan
+    return None
 
 
 def _least_overlapping_table(sources: list[TableMeta], targets: list[TableMeta]) -> TableMeta:
     """Returns the table with the lowest ratio of overlapping bytes in the next level to its own size."""
 
     def overlap_ratio(meta: TableMeta) -> tuple[float, int]:
-        beneath = _total_size(_overlapping_tables(targets, meta.low, meta.high))
+        overlap_bytes = _total_size(_overlapping_tables(targets, meta.low, meta.high))
         # Favor tables with tombstones, because they free space in deeper levels.
         weight = meta.size_bytes * (1 + meta.deletions / max(1, meta.entries))
-        return beneath / max(1.0, weight), meta.number
+        return overlap_bytes / max(1.0, weight), meta.number
 
     return min(sources, key=overlap_ratio)
 
@@ -197,8 +206,9 @@ def _plan_compaction_into_level(sources: list[TableMeta], levels: list[list[Tabl
     bottom = not any(_overlapping_tables(deeper, low, high) for deeper in levels[level + 1 :])
     sources = sorted(sources, key=lambda meta: meta.low)
     disjoint = all(left.high <= right.low for left, right in pairwise(sources))
-    superfluous = bottom and any(meta.deletions or meta.range_deletes for meta in sources)
-    return CompactionPlan(tuple(inputs), level, move=not targets and disjoint and not superfluous, bottom=bottom)
+    has_droppable_tombstones = bottom and any(meta.deletions or meta.range_deletes for meta in sources)
+    is_trivial_move = not targets and disjoint and not has_droppable_tombstones
+    return CompactionPlan(tuple(inputs), level, move=is_trivial_move, bottom=bottom)
 
 
 def _overlapping_tables(run: list[TableMeta], low: bytes, high: bytes) -> list[TableMeta]:

@@ -56,16 +56,21 @@ class EngineCore:
         self.failure: OSError | None = None
         """The I/O error that stopped the engine and that all later writes raise, or None."""
         self._turn_due = False
+        """Whether the writer's next `throttle` must yield to the event loop."""
         self._frozen: tuple[Memtable, ...] = ()
         self._version = version
         self._older = ReadView((), version, operator)
+        """The layers beneath the active memtable: the frozen memtables and the tables."""
         self._find_in_tables = version.find
         self._rows = GenerationCache(options.row_cache_bytes)
+        """The row cache, which holds values from the tables."""
         self._expiring = self._older.expiring
+        """Whether any layer may contain an entry that has an expiration time."""
         self._active = Memtable()
         self._entries = self._active.entries
         self._step_bytes = max(1, min(STEP_BYTES, options.memtable_bytes_max // 4))
         self._bytes_until_check = self._step_bytes
+        """The bytes to write before the next `_maintain_memtable`. After a failure it is negative, so writes raise."""
         self._runs_merged_threshold = RUNS_MERGED_STEP
 
     # Reading
@@ -110,8 +115,10 @@ class EngineCore:
         return self._scan_view(self._active, self._older, low, high, reverse=reverse)
 
     def scan_page(self, low: bytes, high: bytes) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-        _, end = next(iter_merge_windows(self._layers(), low, high), (low, high))
-        return list(self.scan(low, end)), None if end == high else end
+        windows = iter_merge_windows(self._layers(), low, high)
+        _, end = next(windows, (low, high))
+        resume_key = None if end == high else end
+        return list(self.scan(low, end)), resume_key
 
     def _scan_view(
         self,
@@ -130,11 +137,12 @@ class EngineCore:
                 self._runs_merged_threshold = counters.runs_merged + RUNS_MERGED_STEP
                 self._compaction_wanted()
         layers = view.layers if active is None or active.is_empty else (active, *view.layers)
-        found = scan_pinned_version(
+        batches = scan_pinned_version(
             layers, view.version, low, high, reverse=reverse, operator=self.operator, now_ms=self.now_ms()
         )
         # Start the generator now: its first step acquires the tables, after which it always releases them.
-        return chain.from_iterable(chain((next(found),), found))
+        empty_batch = next(batches)
+        return chain.from_iterable(chain((empty_batch,), batches))
 
     def snapshot(self) -> Snapshot:
         """Returns a snapshot of the current contents. O(layers)."""
@@ -166,7 +174,8 @@ class EngineCore:
         values = sum(meta.entries - meta.deletions for meta in self._version.table_metas)
         for memtable in (self._active, *self._frozen):
             entries = memtable.entries
-            values += len(entries) - (0 if memtable.plain else list(entries.values()).count(None))
+            tombstones = 0 if memtable.plain else list(entries.values()).count(None)
+            values += len(entries) - tombstones
         return self.size_bytes * min(pairs, values) // max(values, 1)
 
     def now_ms(self) -> int:
@@ -227,12 +236,12 @@ class EngineCore:
 
     def _find_older_expiring_values(self, keys: list[bytes]) -> dict[bytes, ExpiringValue]:
         """Returns the expiring values that older layers have for these keys. Raises Corruption."""
-        found: dict[bytes, ExpiringValue] = {}
+        expiring: dict[bytes, ExpiringValue] = {}
         for key in keys:
             entry = self._older.find(key)
             if isinstance(entry, ExpiringValue):
-                found[key] = entry
-        return found
+                expiring[key] = entry
+        return expiring
 
     # Memtables
 
@@ -252,14 +261,18 @@ class EngineCore:
             active.sort_new_keys()
         count = len(active.entries)
         if active.bytes_taken >= self._options.memtable_bytes_max or count >= MEMTABLE_KEYS_MAX:
-            if count <= RECOUNT_KEYS_MAX and self._recompute_size(active) < self._options.memtable_bytes_max // 2:
-                return
+            # Overwrites inflate `bytes_taken`, so the memtable may be much smaller than it appears.
+            if count <= RECOUNT_KEYS_MAX:
+                exact_bytes = self._recompute_size(active)
+                if exact_bytes < self._options.memtable_bytes_max // 2:
+                    return
             self._freeze_memtable()
 
     def _recompute_size(self, memtable: Memtable) -> int:
-        memtable.bytes_taken = sum(
+        entries_bytes = sum(
             len(key) + entry_size(entry) + MEMTABLE_ENTRY_BYTES for key, entry in memtable.entries.items()
-        ) + RANGE_DELETE_BYTES * len(memtable.range_deletes)
+        )
+        memtable.bytes_taken = entries_bytes + RANGE_DELETE_BYTES * len(memtable.range_deletes)
         return memtable.bytes_taken
 
     @property

@@ -70,16 +70,17 @@ class LsmEngine(EngineCore):
         try:
             catalog = manifest.catalog
             cache = cache if cache is not None else BlockCache(options.block_cache_bytes)
-            written_with = "" if operator is None else operator.name
-            tables = TableDirectory(disk, path, cache, random, catalog.next_number, options, written_with)
+            operator_name = "" if operator is None else operator.name
+            tables = TableDirectory(disk, path, cache, random, catalog.next_number, options, operator_name)
             await tables.remove_orphan_files(catalog.tables, is_new=manifest.is_new)
-            await _init_or_verify_operator(manifest, written_with, path)
-            opened = Version([await tables.open(meta) for meta in catalog.tables.values()], operator, tables.counters)
-            engine = LsmEngine(opened, clock=clock, operator=operator, options=options, counters=tables.counters)
+            await _init_or_verify_operator(manifest, operator_name, path)
+            open_tables = [await tables.open(meta) for meta in catalog.tables.values()]
+            version = Version(open_tables, operator, tables.counters)
+            engine = LsmEngine(version, clock=clock, operator=operator, options=options, counters=tables.counters)
             engine._manifest = manifest
             engine._tables = tables
             engine._random = random
-            background = engine._background = BackgroundWork(engine, opened, manifest, tables, options)
+            background = engine._background = BackgroundWork(engine, version, manifest, tables, options)
             engine._flush_wanted = background.schedule_flush
             engine._compaction_wanted = background.schedule_compaction
         except BaseException:
@@ -143,8 +144,8 @@ class LsmEngine(EngineCore):
                 background.schedule_compaction()
                 await background.wait_for_progress()
         else:
-            arrears = min(background.backlog, BACKLOG_MAX)
-            backlog_ms = self._options.slowdown_ms * (1 << arrears) / 2 if arrears else 0.0
+            backlog_level = min(background.backlog, BACKLOG_MAX)
+            backlog_ms = self._options.slowdown_ms * (1 << backlog_level) / 2 if backlog_level else 0.0
             await asyncio.sleep(max(delay_ms, backlog_ms) / 1000)
         self._turn_due = False
         self._counters.stall_seconds += self._clock.monotonic_s() - begin_s
@@ -249,10 +250,10 @@ async def _contains_files(disk: Disk, path: str) -> bool:
 
 async def _init_or_verify_operator(manifest: Manifest, name: str, path: str) -> None:
     """Writes the first manifest edit, or verifies the stored merge operator name. Raises ValueError."""
-    known = manifest.catalog.operator
+    stored_name = manifest.catalog.operator
     if manifest.is_new:
         await manifest.append(VersionEdit(whole=True, next_number=1, operator=name))
-    elif known != name:
-        written = f"the merge operator {known!r}" if known else "no merge operator"
+    elif stored_name != name:
+        written = f"the merge operator {stored_name!r}" if stored_name else "no merge operator"
         requested = f"with {name!r}" if name else "without one"
         raise ValueError(f"{path} was written with {written}; it cannot be opened {requested}")

@@ -44,14 +44,14 @@ class SortedRun:
         return NOT_FOUND if position == len(self._finds) else self._finds[position](key)
 
     def boundary_keys(self, low: bytes | None, high: bytes | None, count: int, *, reverse: bool = False) -> list[bytes]:
-        fences: list[bytes] = []
+        boundaries: list[bytes] = []
         tables = self._tables_in_range(low, high)
         in_order = reversed(tables) if reverse else tables
         for table in in_order:
-            fences += table.boundary_keys(low, high, count - len(fences), reverse=reverse)
-            if len(fences) == count:
+            boundaries += table.boundary_keys(low, high, count - len(boundaries), reverse=reverse)
+            if len(boundaries) == count:
                 break
-        return fences
+        return boundaries
 
     def read(self, low: bytes | None, high: bytes | None) -> KeyEntryColumns:
         tables = self._tables_in_range(low, high)
@@ -79,9 +79,9 @@ def find_in_layers(layers: Sequence[LsmLayer], key: bytes, operator: MergeOperat
     for position, layer in enumerate(layers):
         entry = layer.find(key)
         if entry is not NOT_FOUND:
-            return (
-                _merge_with_older(layers, position, key, entry, operator) if isinstance(entry, MergeOperands) else entry
-            )
+            if isinstance(entry, MergeOperands):
+                return _merge_with_older(layers, position, key, entry, operator)
+            return entry
         if layer.range_deletes and ranges_contain(layer.range_deletes, key):
             return None
     return NOT_FOUND
@@ -120,7 +120,7 @@ class RunLookup:
     as much as a filter probe.
     """
 
-    __slots__ = ("_counters", "_looks", "_masks", "_operator", "_ranged", "_runs")
+    __slots__ = ("_counters", "_masks", "_operator", "_ranged", "_run_states", "_runs")
 
     def __init__(self, runs: Sequence[SortedRun], operator: MergeOperator | None, counters: Counters) -> None:
         """Prepares key lookups in `runs`, which are ordered newest first. Lookups are counted in `counters`."""
@@ -130,35 +130,36 @@ class RunLookup:
         # An empty engine has no filter to test, so it starts without computing the masks.
         self._masks = bloom_masks() if runs else [0] * MASKS
         self._ranged = any(run.range_deletes for run in runs)
-        self._looks: list[tuple[list[bytes] | None, list[_TableLookupState]]] = [
-            (
-                # With a single table there is nothing to choose: its filter and index reject absent keys.
-                [table.properties.largest for table in run.tables_with_keys] if len(run.tables_with_keys) > 1 else None,
-                [
-                    (table.filter_words, len(table.filter_words), table.separators, table.shelf.items, table)
-                    for table in run.tables_with_keys
-                ],
-            )
-            for run in runs
-            if run.tables_with_keys
-        ]
+        self._run_states: list[tuple[list[bytes] | None, list[_TableLookupState]]] = []
+        """The tables' largest keys (None if there is one table) and lookup states, for each run that has keys."""
+        for run in runs:
+            tables = run.tables_with_keys
+            if not tables:
+                continue
+            # With a single table there is nothing to choose: its filter and index reject absent keys.
+            largest = [table.properties.largest for table in tables] if len(tables) > 1 else None
+            states: list[_TableLookupState] = [
+                (table.filter_words, len(table.filter_words), table.separators, table.shelf.items, table)
+                for table in tables
+            ]
+            self._run_states.append((largest, states))
 
     def find(self, key: bytes) -> Entry | NotFound:
         """Returns the entry of a key, or NOT_FOUND. Raises Corruption and NoMergeOperator. O(runs)."""
         if self._ranged:
             return find_in_layers(self._runs, key, self._operator)
-        value = xxh3_64_intdigest(key)
-        mask = self._masks[value >> MASK_SHIFT]
+        key_hash = xxh3_64_intdigest(key)
+        mask = self._masks[key_hash >> MASK_SHIFT]
         counters = self._counters
         rejected = 0
-        for largest, states in self._looks:
+        for largest, states in self._run_states:
             position = 0
             if largest is not None:
                 position = bisect_left(largest, key)
                 if position == len(largest):
                     continue
-            words, count, separators, blocks, table = states[position]
-            if words[value % count] & mask != mask:
+            words, word_count, separators, blocks, table = states[position]
+            if words[key_hash % word_count] & mask != mask:
                 rejected += 1
                 continue
             position = bisect_left(separators, key)

@@ -57,16 +57,17 @@ class Manifest:
         async def open_log(directory: str) -> tuple[Wal, Catalog, bool]:
             return await _open_manifest_log(disk, f"{path}/{directory}", clock, random, segment_bytes)
 
-        wal, catalog, known = await open_log(DIRECTORY)
+        wal, catalog, has_state = await open_log(DIRECTORY)
         try:
             try:
-                copy, copied, copy_known = await open_log(COPY_DIRECTORY)
+                copy, copy_catalog, copy_has_state = await open_log(COPY_DIRECTORY)
             except Corruption:
                 # The primary log is intact, so the corrupt copy can be discarded.
                 await _remove_files(disk, f"{path}/{COPY_DIRECTORY}")
-                copy, copied, copy_known = await open_log(COPY_DIRECTORY)
-            manifest = Manifest(wal, copy, catalog, segment_bytes, is_new=not known)
-            if known and not (copy_known and copied == catalog):
+                copy, copy_catalog, copy_has_state = await open_log(COPY_DIRECTORY)
+            manifest = Manifest(wal, copy, catalog, segment_bytes, is_new=not has_state)
+            is_copy_current = copy_has_state and copy_catalog == catalog
+            if has_state and not is_copy_current:
                 await copy.append([catalog.snapshot_edit().encode()])
         except BaseException:
             with suppress(OSError):
@@ -89,10 +90,10 @@ class Manifest:
     async def _rewrite(self) -> None:
         failpoint(BEFORE_REWRITE)
         record = self.catalog.snapshot_edit().encode()
-        numbers = await asyncio.gather(self._wal.append([record]), self._copy.append([record]))
+        primary_lsn, copy_lsn = await asyncio.gather(self._wal.append([record]), self._copy.append([record]))
         failpoint(BEFORE_DROP)
-        await self._wal.drop_before(numbers[0])
-        await self._copy.drop_before(numbers[1])
+        await self._wal.drop_before(primary_lsn)
+        await self._copy.drop_before(copy_lsn)
         self._rewrite_at_bytes = 2 * (self._segment_bytes + len(record))
 
     async def close(self) -> None:
@@ -111,10 +112,10 @@ async def replace_manifest(
     Raises OSError. A crash leaves at least one log intact.
     """
     for directory in (DIRECTORY, COPY_DIRECTORY):
-        full = f"{path}/{directory}"
-        await disk.make_directory(full)
-        await _remove_files(disk, full)
-        wal, _catalog, _known = await _open_manifest_log(disk, full, clock, random, segment_bytes)
+        log_path = f"{path}/{directory}"
+        await disk.make_directory(log_path)
+        await _remove_files(disk, log_path)
+        wal, _catalog, _has_state = await _open_manifest_log(disk, log_path, clock, random, segment_bytes)
         try:
             await wal.append([catalog.snapshot_edit().encode()])
         finally:
@@ -126,7 +127,7 @@ async def _open_manifest_log(
 ) -> tuple[Wal, Catalog, bool]:
     """Returns the opened manifest log, its catalog, and whether it has a full-state edit. Raises Corruption."""
     catalog = Catalog()
-    known = False
+    has_state = False
     try:
         wal, recovered = await Wal.open(
             disk,
@@ -140,16 +141,16 @@ async def _open_manifest_log(
             try:
                 edit = VersionEdit.decode(record)
                 # Segments that were not dropped before a crash may start with edits to a superseded state.
-                known = known or edit.whole
-                if known:
+                has_state = has_state or edit.whole
+                if has_state:
                     catalog.apply(edit)
             except CatalogError as error:
                 raise Corruption(directory, lsn, f"edit {lsn}: {error}") from error
     except WalCorrupted as error:
         raise Corruption(error.file, error.offset, f"the manifest is damaged: {error.reason}") from error
-    if not known and wal.next_lsn > 1:
+    if not has_state and wal.next_lsn > 1:
         raise Corruption(directory, 0, "the manifest has edits but no initial full-state edit")
-    return wal, catalog, known
+    return wal, catalog, has_state
 
 
 async def _remove_files(disk: Disk, directory: str) -> None:
@@ -172,23 +173,23 @@ class ManifestScan:
 
 async def read_manifest(disk: Disk, directory: str) -> ManifestScan:
     """Reads all segments in order up to the first corruption. Raises OSError if they cannot be read."""
-    reading = ManifestScan()
+    scan = ManifestScan()
     expected: int | None = None
     for name in await disk.list(directory):
         if not name.endswith(SUFFIX):
             continue
         path = f"{directory}/{name}"
         data = await disk.read(path)
-        reading.size_bytes += len(data)
+        scan.size_bytes += len(data)
         try:
-            expected = _read_segment(reading, data, expected)
+            expected = _read_segment(scan, data, expected)
         except (ValueError, CatalogError) as error:
-            reading.damage = f"{path}: {error}"
+            scan.damage = f"{path}: {error}"
             break
-    return reading
+    return scan
 
 
-def _read_segment(reading: ManifestScan, data: bytes, expected: int | None) -> int:
+def _read_segment(scan: ManifestScan, data: bytes, expected: int | None) -> int:
     """Applies a manifest log segment's edits, and returns the next edit number. Raises ValueError."""
     header = SegmentHeader.decode(data[:SEGMENT_HEADER_BYTES])
     if expected is not None and header.first_lsn != expected:
@@ -205,9 +206,9 @@ def _read_segment(reading: ManifestScan, data: bytes, expected: int | None) -> i
             raise ValueError(f"the frame at offset {offset} is damaged")
         for record in decode_body(frame, body):
             edit = VersionEdit.decode(record)
-            reading.known = reading.known or edit.whole
-            if reading.known:
-                reading.catalog.apply(edit)
+            scan.known = scan.known or edit.whole
+            if scan.known:
+                scan.catalog.apply(edit)
             number += 1
         offset = end
     return number

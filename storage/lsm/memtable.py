@@ -31,9 +31,9 @@ class Memtable:
     """The in-memory write buffer of the LSM tree. It is writable until it is frozen."""
 
     __slots__ = (
-        "_pieces",
         "_ranges",
         "_sorted_count",
+        "_sorted_keys",
         "bytes_taken",
         "entries",
         "expiring",
@@ -62,7 +62,7 @@ class Memtable:
         self.range_deletes: list[tuple[bytes, bytes]] = []
         """The key ranges that this memtable deletes from all older memtables and SSTables."""
         self._ranges = RangeSet()
-        self._pieces = SortedChunks()
+        self._sorted_keys = SortedChunks()
         self._sorted_count = 0
 
     @property
@@ -78,23 +78,25 @@ class Memtable:
     def boundary_keys(self, low: bytes | None, high: bytes | None, count: int, *, reverse: bool = False) -> list[bytes]:
         self.sort_new_keys()
         # The smallest key after `key` is `key + b"\0"`.
-        return self._pieces.boundary_keys(low, high and high.removesuffix(b"\0"), count, reverse=reverse)
+        last_key = None if high is None else high.removesuffix(b"\0")
+        return self._sorted_keys.boundary_keys(low, last_key, count, reverse=reverse)
 
     def read(self, low: bytes | None, high: bytes | None) -> KeyEntryColumns:
         self.sort_new_keys()
-        keys = self._pieces.keys_in_range(low, high)
+        keys = self._sorted_keys.keys_in_range(low, high)
         return KeyEntryColumns(keys, list(map(self.entries.__getitem__, keys)), self.plain)
 
     async def iter_chunks(self) -> AsyncGenerator[KeyEntryColumns, None]:
         """Yields all entries for background work, a few thousand keys at a time."""
         self.sort_new_keys()
-        for keys in self._pieces.iter_batches():
+        for keys in self._sorted_keys.iter_batches():
             yield KeyEntryColumns(keys, list(map(self.entries.__getitem__, keys)), self.plain)
 
     def sort_new_keys(self) -> None:
         """Sorts the keys added since the last call. O(m log CHUNK_KEYS) for m new keys."""
         if count := self.unsorted_key_count:
-            self._pieces.add(list(islice(reversed(self.entries), count)))
+            new_keys = list(islice(reversed(self.entries), count))
+            self._sorted_keys.add(new_keys)
             self._sorted_count += count
 
     @property
@@ -107,7 +109,7 @@ class Memtable:
             return
         self.sort_new_keys()
         for start, end in iter_merge_windows([self], low, high):
-            self.entries.update(dict.fromkeys(self._pieces.keys_in_range(start, end)))
+            self.entries.update(dict.fromkeys(self._sorted_keys.keys_in_range(start, end)))
             self.plain = False
         self._ranges.add(low, high)
         self.range_deletes = self._ranges.ranges()
@@ -158,11 +160,10 @@ class Memtable:
         else:
             for key, entry in newer.entries.items():
                 older = self.entries.get(key, NOT_FOUND)
-                self.entries[key] = (
-                    apply_operands(entry, older, operator)
-                    if isinstance(entry, MergeOperands) and older is not NOT_FOUND
-                    else entry
-                )
+                if isinstance(entry, MergeOperands) and older is not NOT_FOUND:
+                    self.entries[key] = apply_operands(entry, older, operator)
+                else:
+                    self.entries[key] = entry
         self.plain = self.plain and newer.plain
         self.expiring = self.expiring or newer.expiring
         self.bytes_taken += newer.bytes_taken

@@ -56,27 +56,27 @@ class ColumnMerger:
         self._operator = operator
         self._now_ms = now_ms
 
-    def merge_columns(self, found: Sequence[KeyEntryColumns]) -> KeyEntryColumns:
-        """Merges the column batches `found`, newest first, into one that may be empty. Raises NoMergeOperator."""
-        if len(found) == 1:
-            (columns,) = found
+    def merge_columns(self, batches: Sequence[KeyEntryColumns]) -> KeyEntryColumns:
+        """Merges `batches`, newest first, into one batch that may be empty. Raises NoMergeOperator."""
+        if len(batches) == 1:
+            (columns,) = batches
             return columns if columns.plain else self._resolve_entries(columns.keys, columns.entries)
-        merged, plain = self._newest_entries(found)
+        merged, plain = self._newest_entries(batches)
         keys = sorted(merged)
         entries = list(map(merged.__getitem__, keys))
         return KeyEntryColumns(keys, entries, True) if plain else self._resolve_entries(keys, entries)
 
-    def merge_to_pairs(self, found: Sequence[KeyEntryColumns], *, reverse: bool) -> Iterable[tuple[bytes, bytes]]:
-        """Merges the column sets `found` into key-value pairs for a reader, descending if `reverse`."""
-        if len(found) == 1:
-            columns = self.merge_columns(found)
+    def merge_to_pairs(self, batches: Sequence[KeyEntryColumns], *, reverse: bool) -> Iterable[tuple[bytes, bytes]]:
+        """Merges `batches` into key-value pairs for a reader, descending if `reverse`."""
+        if len(batches) == 1:
+            columns = self.merge_columns(batches)
             keys = columns.keys
             entries = columns.entries
             if reverse:
                 keys = keys[::-1]
                 entries = entries[::-1]
             return zip(keys, entries, strict=True)  # type: ignore[arg-type]  # only values are left
-        merged, plain = self._newest_entries(found)
+        merged, plain = self._newest_entries(batches)
         if not plain:
             columns = self._resolve_entries(list(merged), list(merged.values()))
             merged = dict(zip(columns.keys, columns.entries, strict=True))
@@ -84,11 +84,11 @@ class ColumnMerger:
         # Look values up lazily, because most scans end within a window.
         return zip(keys, map(merged.__getitem__, keys), strict=True)  # type: ignore[arg-type]
 
-    def _newest_entries(self, found: Sequence[KeyEntryColumns]) -> tuple[dict[bytes, Entry], bool]:
+    def _newest_entries(self, batches: Sequence[KeyEntryColumns]) -> tuple[dict[bytes, Entry], bool]:
         """Returns each key's newest entry, with merge operands applied, and whether all are plain values."""
         merged: dict[bytes, Entry] = {}
         plain = True
-        for columns in reversed(found):
+        for columns in reversed(batches):
             entries = columns.entries
             if not columns.plain:
                 plain = False
@@ -113,9 +113,9 @@ class ColumnMerger:
             entries = list(map(self._resolve_entry, entries))
             kinds = set(map(type, entries))
         if type(None) in kinds and self._purpose is not MergePurpose.MIDDLE:
-            kept = [(key, entry) for key, entry in zip(keys, entries, strict=True) if entry is not None]
-            keys = [key for key, _ in kept]
-            entries = [entry for _, entry in kept]
+            live_pairs = [(key, entry) for key, entry in zip(keys, entries, strict=True) if entry is not None]
+            keys = [key for key, _ in live_pairs]
+            entries = [entry for _, entry in live_pairs]
             kinds.discard(type(None))
         return KeyEntryColumns(keys, entries, kinds <= {bytes})
 
@@ -124,9 +124,9 @@ class ColumnMerger:
             if self._purpose is not MergePurpose.MIDDLE:
                 return combine_operands(self._operator, entry.operands)
             # The operator is associative, so combine the operands to keep a key's size from growing with each write.
-            return (
-                MergeOperands([combine_operands(self._operator, entry.operands)]) if len(entry.operands) > 1 else entry
-            )
+            if len(entry.operands) > 1:
+                return MergeOperands([combine_operands(self._operator, entry.operands)])
+            return entry
         if isinstance(entry, ExpiringValue):
             if entry.expires_ms <= self._now_ms:
                 return None
@@ -156,12 +156,12 @@ def exclude_deleted_ranges(
     keys = columns.keys
     entries = columns.entries
     if deleted is not None:
-        kept = deleted.uncovered_slices(keys, start, end)
+        slices = deleted.uncovered_slices(keys, start, end)
     elif start == 0 and end == len(keys):
         return [columns]
     else:
-        kept = [(start, end)]
-    return [KeyEntryColumns(keys[start:end], entries[start:end], columns.plain) for start, end in kept]
+        slices = [(start, end)]
+    return [KeyEntryColumns(keys[start:end], entries[start:end], columns.plain) for start, end in slices]
 
 
 def merge_layers(
@@ -177,15 +177,15 @@ def merge_layers(
 
     Descends if `reverse`. Raises Corruption and NoMergeOperator. O(n log layers) in C for n keys.
     """
-    overlay = ColumnMerger(MergePurpose.READ, operator, now_ms)
+    merger = ColumnMerger(MergePurpose.READ, operator, now_ms)
     deleted = ranges_deleted_by_newer([layer.range_deletes for layer in layers])
     for start, end in iter_merge_windows(layers, low, high, reverse=reverse):
-        found = [layer.read(start, end) for layer in layers]
+        batches = [layer.read(start, end) for layer in layers]
         if any(deleted):
-            found = list(chain.from_iterable(map(exclude_deleted_ranges, found, deleted)))
-        found = [columns for columns in found if columns.keys]
-        if found:
-            yield overlay.merge_to_pairs(found, reverse=reverse)
+            batches = list(chain.from_iterable(map(exclude_deleted_ranges, batches, deleted)))
+        batches = [columns for columns in batches if columns.keys]
+        if batches:
+            yield merger.merge_to_pairs(batches, reverse=reverse)
 
 
 class _MergeSource:
@@ -199,6 +199,7 @@ class _MergeSource:
         self.columns = KeyEntryColumns([], [], True)
         self.start = 0
         self.end = 0
+        """The end of the current chunk's unmerged entries, which are at positions [start, end)."""
 
     async def load_next_chunk(self) -> bool:
         """Loads the next non-empty chunk. Returns False at the end of the stream."""
@@ -224,19 +225,27 @@ async def merge_column_batches(
     `range_deletes` has each source's range deletions. Each yielded result takes one window of work: at most one chunk
     from each source.
     """
-    overlay = ColumnMerger(purpose, operator, now_ms)
-    live = [_MergeSource(*each) for each in zip(sources, ranges_deleted_by_newer(range_deletes), strict=True)]
+    merger = ColumnMerger(purpose, operator, now_ms)
+    deleted_ranges = ranges_deleted_by_newer(range_deletes)
+    live = [_MergeSource(stream, deleted) for stream, deleted in zip(sources, deleted_ranges, strict=True)]
     while True:
-        live = [source for source in live if source.start < source.end or await source.load_next_chunk()]
+        unfinished = []
+        for source in live:
+            has_entries = source.start < source.end
+            if not has_entries:
+                has_entries = await source.load_next_chunk()
+            if has_entries:
+                unfinished.append(source)
+        live = unfinished
         if not live:
             return
         bound = min([source.columns.keys[-1] for source in live])
-        found: list[KeyEntryColumns] = []
+        batches: list[KeyEntryColumns] = []
         for source in live:
             start = source.start
             source.start = bisect_right(source.columns.keys, bound, start)
-            found += exclude_deleted_ranges(source.columns, source.deleted, start, source.start)
-        if found:
-            merged = overlay.merge_columns(found)
+            batches += exclude_deleted_ranges(source.columns, source.deleted, start, source.start)
+        if batches:
+            merged = merger.merge_columns(batches)
             if merged.keys:
                 yield merged

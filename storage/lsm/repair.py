@@ -51,42 +51,42 @@ class RepairReport:
 async def read_manifest_or_copy(disk: Disk, path: str) -> tuple[ManifestScan, list[str]]:
     """Returns the manifest, or its copy if that is more complete, and the errors in both. Raises Corruption."""
     damage: list[str] = []
-    readings: list[ManifestScan] = []
+    scans: list[ManifestScan] = []
     for directory in (DIRECTORY, COPY_DIRECTORY):
         try:
-            reading = await read_manifest(disk, f"{path}/{directory}")
+            scan = await read_manifest(disk, f"{path}/{directory}")
         except FileNotFoundError:
             damage.append(f"{path}/{directory}: missing")
             continue
-        if reading.damage is not None:
-            damage.append(reading.damage)
-        if reading.known:
-            readings.append(reading)
-    if not readings:
+        if scan.damage is not None:
+            damage.append(scan.damage)
+        if scan.known:
+            scans.append(scan)
+    if not scans:
         raise Corruption(path, 0, "; ".join([*damage, "neither the manifest nor its copy is readable"]))
-    whole = [reading for reading in readings if reading.damage is None]
-    if whole:
-        return whole[0], damage
+    intact = [scan for scan in scans if scan.damage is None]
+    if intact:
+        return intact[0], damage
     # File numbers only increase, so the log with the higher next number is the more recent.
-    return max(readings, key=lambda reading: reading.catalog.next_number), damage
+    return max(scans, key=lambda scan: scan.catalog.next_number), damage
 
 
 async def verify_engine(disk: Disk, path: str) -> EngineReport:
     """Verifies every byte of the manifest and tables, read-only. Raises Corruption if no manifest is readable."""
-    reading, damage = await read_manifest_or_copy(disk, path)
+    scan, damage = await read_manifest_or_copy(disk, path)
     report = EngineReport(path, manifest_damage=damage)
     file_names = await disk.list(path)
-    for meta in reading.catalog.tables.values():
+    for meta in scan.catalog.tables.values():
         if meta.name not in file_names:
             report.missing.append(meta.name)
             continue
-        full = f"{path}/{meta.name}"
-        file = await disk.open(full)
+        table_path = f"{path}/{meta.name}"
+        file = await disk.open(table_path)
         try:
-            report.tables.append(await verify_table(file, full, table_id=meta.table_id))
+            report.tables.append(await verify_table(file, table_path, table_id=meta.table_id))
         finally:
             await file.close()
-    known = {meta.name for meta in reading.catalog.tables.values()}
+    known = {meta.name for meta in scan.catalog.tables.values()}
     report.strays = [name for name in file_names if table_number(name) is not None and name not in known]
     return report
 
@@ -97,11 +97,14 @@ async def repair_engine(disk: Disk, path: str, *, clock: Clock, random: Randomne
     options = LsmOptions(table_bytes_max=1 << 62)
     before = await verify_engine(disk, path)
     report = RepairReport(before)
-    reading, _damage = await read_manifest_or_copy(disk, path)
-    catalog = reading.catalog
+    scan, _damage = await read_manifest_or_copy(disk, path)
+    catalog = scan.catalog
     damaged = {table.path.rpartition("/")[2]: table for table in before.tables if not table.is_intact}
-    strays = [number for name in before.strays if (number := table_number(name)) is not None]
-    first_number = max([catalog.next_number, *(number + 1 for number in strays)])
+    first_number = catalog.next_number
+    for name in before.strays:
+        stray_number = table_number(name)
+        if stray_number is not None:
+            first_number = max(first_number, stray_number + 1)
     tables = TableDirectory(disk, path, BlockCache(0), random, first_number, options, catalog.operator or "")
     removed: list[int] = []
     added: list[TableMeta] = []
@@ -111,9 +114,9 @@ async def repair_engine(disk: Disk, path: str, *, clock: Clock, random: Randomne
             report.dropped.append(meta.name)
         elif meta.name in damaged:
             removed.append(meta.number)
-            made = await _salvage_table(tables, meta, damaged[meta.name])
-            added += made
-            if made:
+            salvaged = await _salvage_table(tables, meta, damaged[meta.name])
+            added += salvaged
+            if salvaged:
                 report.rewritten.append(meta.name)
             else:
                 report.dropped.append(meta.name)
@@ -133,9 +136,9 @@ async def _salvage_table(tables: TableDirectory, meta: TableMeta, damage: TableR
     path = f"{tables.path}/{meta.name}"
     file = await tables.disk.open(path)
     try:
-        examination = TableVerifier(file, path, table_id=meta.table_id)
+        verifier = TableVerifier(file, path, table_id=meta.table_id)
         ranges = RangeSet(damage.range_deletes or ())
         placement = TablePlacement(level=meta.level, run=meta.run, now_ms=meta.created_ms)
-        return await build_run(tables, examination.readable_columns(), ranges, placement)
+        return await build_run(tables, verifier.readable_columns(), ranges, placement)
     finally:
         await file.close()

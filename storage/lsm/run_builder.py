@@ -66,12 +66,12 @@ async def write_merged_run(
         operator=operator,
         now_ms=place.now_ms,
     )
-    kept = RangeSet(() if bottom else chain.from_iterable(range_deletes))
-    async with AsyncExitStack() as ends:
+    retained_deletes = RangeSet(() if bottom else chain.from_iterable(range_deletes))
+    async with AsyncExitStack() as exit_stack:
         # Close the generators explicitly, so that a cancelled task does not leave them to the loop's finalizer.
         for stream in (*sources, merged):
-            await ends.enter_async_context(aclosing(stream))
-        return await build_run(tables, merged, kept, place)
+            await exit_stack.enter_async_context(aclosing(stream))
+        return await build_run(tables, merged, retained_deletes, place)
 
 
 async def build_run(
@@ -85,7 +85,7 @@ async def build_run(
     low: bytes | None = None
     pending: _PendingTable | None = None
     finished_bytes = 0
-    checked_bytes = UNCHECKED_BYTES_MAX
+    next_check_bytes = UNCHECKED_BYTES_MAX
     try:
         async for columns in merged:
             if not columns.keys:
@@ -101,15 +101,15 @@ async def build_run(
             for parts in pending.writer.add(columns):
                 await pending.buffer_parts(parts)
                 written_bytes = finished_bytes + pending.writer.written_bytes
-                if place.headroom_share and written_bytes > checked_bytes:
-                    checked_bytes = written_bytes + WRITE_BYTES
+                if place.headroom_share and written_bytes > next_check_bytes:
+                    next_check_bytes = written_bytes + WRITE_BYTES
                     if await spare_bytes(tables.disk, tables.path, place.headroom_share) < 0:
                         raise RunDoesNotFit
-        rest = range_deletes.ranges_within(low, None)
-        if pending is None and rest:
+        last_range_deletes = range_deletes.ranges_within(low, None)
+        if pending is None and last_range_deletes:
             pending = await _PendingTable.create(tables, place)
         if pending is not None:
-            metas.append(await pending.finish(rest))
+            metas.append(await pending.finish(last_range_deletes))
             pending = None
     except RunDoesNotFit:
         assert pending is not None
@@ -160,8 +160,13 @@ class _PendingTable:
         await self._flush_buffer(sync=True)
         await self.file.close()
         properties = writer.properties
-        lows = [low for low, _ in range_deletes[:1]]
-        highs = [high for _, high in range_deletes[-1:]]
+        lows = []
+        highs = []
+        if range_deletes:
+            first_low, _ = range_deletes[0]
+            _, last_high = range_deletes[-1]
+            lows.append(first_low)
+            highs.append(last_high)
         if properties.count:
             lows.append(properties.smallest)
             highs.append(properties.largest + b"\0")

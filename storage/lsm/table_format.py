@@ -56,12 +56,12 @@ class Footer:
         body = data[: _FOOTER.size]
         if google_crc32c.value(body) != _CRC.unpack_from(data, _FOOTER.size)[0]:
             raise Corruption(path, offset, "footer: its checksum is wrong")
-        magic, version, *places = _FOOTER.unpack(body)
+        magic, version, table_id, *offsets = _FOOTER.unpack(body)
         if magic != TABLE_MAGIC:
             raise Corruption(path, offset, "footer: not a table")
         if version != TABLE_VERSION:
             raise Corruption(path, offset, f"footer: version {version} is not known; this is version {TABLE_VERSION}")
-        footer = Footer(*places)
+        footer = Footer(table_id, *offsets)
         if not footer.filter_at <= footer.range_deletes_at <= footer.index_at <= footer.properties_at <= offset:
             raise Corruption(path, offset, "footer: its offsets do not ascend")
         return footer
@@ -112,19 +112,19 @@ class TableProperties:
     @staticmethod
     def decode(pairs: dict[bytes, bytes]) -> "TableProperties":
         """Decodes the properties, ignoring names that a later version added. Raises ValueError."""
-        made = TableProperties()
+        properties = TableProperties()
         for name in _FIELDS:
             text = pairs.get(name.encode())
             if text is None:
                 raise ValueError(f"{name} is missing")
-            default = getattr(made, name)
+            default = getattr(properties, name)
             if isinstance(default, int):
                 if not text.isdigit() or len(text) > ID_DIGITS:
                     raise ValueError(f"{name} is not a number")
-                setattr(made, name, int(text))
+                setattr(properties, name, int(text))
             else:
-                setattr(made, name, text.decode() if isinstance(default, str) else text)
-        return made
+                setattr(properties, name, text.decode() if isinstance(default, str) else text)
+        return properties
 
 
-_FIELDS = [each.name for each in fields(TableProperties)]
+_FIELDS = [field.name for field in fields(TableProperties)]

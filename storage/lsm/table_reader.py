@@ -30,6 +30,10 @@ CACHED_BLOCKS_MAX = 16
 DECODED_BLOCKS_MAX = 32
 """Blocks decoded per step of a bulk read: about a thousand 100-byte keys. Larger steps are no faster."""
 BULK_READ_BYTES = 1 << 20
+_KEY_OVERHEAD_BYTES = 41
+"""The memory overhead of a `bytes` object and a pointer to it."""
+_WORD_BYTES = 8
+"""The size of a block offset, a cache slot or a filter word."""
 
 
 class TableReader:
@@ -69,6 +73,7 @@ class TableReader:
         self._table_id = footer.table_id
         self.separators, self._offsets, bloom, range_deletes = sections
         self.shelf = cache.new_slots(len(self.separators))
+        """The table's slots in the block cache. `shelf.items` has each data block, or None if it is not cached."""
         self.filter_words = bloom.words
         self.path = path
         self.properties = properties
@@ -106,7 +111,7 @@ class TableReader:
         ranges_block = decode_section(BlockKind.RANGE_DELETES, footer.range_deletes_at, footer.index_at)
         index_block = decode_section(BlockKind.INDEX, footer.index_at, footer.properties_at)
         properties_block = decode_section(BlockKind.PROPERTIES, footer.properties_at, footer_at)
-        at = footer.filter_at
+        at = footer.filter_at  # The offset of the section that is being parsed, for the error.
         try:
             bloom = BlockedBloom(filter_block.value_column())
             at = footer.range_deletes_at
@@ -133,17 +138,18 @@ class TableReader:
     @property
     def memory_bytes(self) -> int:
         """The approximate memory size of the index and filter, excluding cached blocks."""
-        separators = sum(map(len, self.separators)) + 41 * len(self.separators)
-        return separators + 8 * (len(self._offsets) + len(self.separators) + len(self.filter_words))
+        separators_bytes = sum(map(len, self.separators)) + _KEY_OVERHEAD_BYTES * len(self.separators)
+        words = len(self._offsets) + len(self.separators) + len(self.filter_words)
+        return separators_bytes + _WORD_BYTES * words
 
     def find(self, key: bytes) -> Entry | NotFound:
         """Returns the entry of a key, or NOT_FOUND. Raises Corruption. O(log blocks); the filter rejects most
         misses.
         """
-        value = xxh3_64_intdigest(key)
-        mask = self._masks[value >> MASK_SHIFT]
+        key_hash = xxh3_64_intdigest(key)
+        mask = self._masks[key_hash >> MASK_SHIFT]
         words = self.filter_words
-        if words[value % len(words)] & mask != mask:
+        if words[key_hash % len(words)] & mask != mask:
             self.counters.filter_rejects += 1
             return NOT_FOUND
         entry: Entry | NotFound = NOT_FOUND
@@ -310,6 +316,7 @@ def decode_block_offsets(column: bytes, count: int, end: int) -> "array[int]":
     if sys.byteorder == "big":
         offsets.byteswap()
     offsets.frombytes(struct.pack("=Q", end))
-    if (count and offsets[0]) or any(map(int.__ge__, offsets, offsets[1:])):
+    has_leading_gap = count > 0 and offsets[0] != 0
+    if has_leading_gap or any(map(int.__ge__, offsets, offsets[1:])):
         raise ValueError("the index's offsets do not ascend")
     return offsets

@@ -27,6 +27,8 @@ _FILTER_SLICE_BYTES = 8 * 8192
 _BLOCKS_SLICE_BYTES = 1 << 20
 """The bytes of keys and values encoded between yields: about a millisecond of work for large values."""
 _OFFSET = struct.Struct("<Q")
+_INDEX_ENTRY_BYTES = 24
+"""The estimated size of a data block's separator and offset in the index."""
 
 
 class TableWriter:
@@ -45,16 +47,18 @@ class TableWriter:
         self._keys: list[bytes] = []
         self._entries: list[Entry] = []
         self._plain = True
+        """Whether the buffered `_entries`, which are in no block yet, are all ordinary values."""
         self._digests: list[bytes] = []
         self._separators: list[bytes] = []
         self._offsets: list[bytes] = []
         self._last_of_block: bytes | None = None
+        """The last key of the latest data block, or None before the first block."""
         self._ranges: list[tuple[bytes, bytes]] = []
 
     @property
     def size_bytes(self) -> int:
         """The approximate file size so far, including the index and filter that are not written yet."""
-        index_bytes = 24 * len(self._offsets)
+        index_bytes = _INDEX_ENTRY_BYTES * len(self._offsets)
         return self.written_bytes + index_bytes + self.properties.count * FILTER_BITS_PER_KEY // 8
 
     def add(self, columns: KeyEntryColumns) -> Iterator[list[bytes]]:
@@ -140,25 +144,27 @@ class TableWriter:
         if not keys:
             return
         key_lengths = set(map(len, keys))
-        sizes: Sequence[int]
+        cumulative_bytes: Sequence[int]  # The total size of the keys and entries up to and including each position.
         if plain:
             values: list[bytes] = entries  # type: ignore[assignment] # a plain column holds only bytes
             value_lengths = set(map(len, values))
             lengths = (_uniform_length(key_lengths), _uniform_length(value_lengths))
-            pair_bytes = sum(key_lengths) + sum(value_lengths)
-            if len(key_lengths) == len(value_lengths) == 1 and pair_bytes:
-                sizes = range(pair_bytes, pair_bytes * len(keys) + 1, pair_bytes)
+            has_uniform_lengths = len(key_lengths) == len(value_lengths) == 1
+            pair_bytes = sum(key_lengths) + sum(value_lengths)  # The size of each pair, if the lengths are uniform.
+            if has_uniform_lengths and pair_bytes:
+                cumulative_bytes = range(pair_bytes, pair_bytes * len(keys) + 1, pair_bytes)
             else:
-                sizes = list(accumulate(map(add, map(len, keys), map(len, values))))
+                cumulative_bytes = list(accumulate(map(add, map(len, keys), map(len, values))))
         else:
             lengths = (_uniform_length(key_lengths), None)
-            sizes = list(accumulate(map(add, map(len, keys), map(entry_size, entries))))
+            cumulative_bytes = list(accumulate(map(add, map(len, keys), map(entry_size, entries))))
         parts: list[bytes] = []
         start = 0
         block_bytes = self._block_bytes
-        raw_before = given = 0
+        encoded_bytes = 0
+        yielded_bytes = 0
         while True:
-            end = bisect_left(sizes, raw_before + block_bytes, start) + 1
+            end = bisect_left(cumulative_bytes, encoded_bytes + block_bytes, start) + 1
             if end > len(keys):
                 if not last:
                     break
@@ -170,13 +176,13 @@ class TableWriter:
             block_plain = plain or set(map(type, entries[start:end])) == {bytes}
             parts.append(self._encode_block(BlockKind.DATA, keys[start:end], entries[start:end], block_plain, lengths))
             self._last_of_block = keys[end - 1]
-            raw_before = sizes[end - 1]
+            encoded_bytes = cumulative_bytes[end - 1]
             start = end
-            if raw_before - given >= _BLOCKS_SLICE_BYTES:
+            if encoded_bytes - yielded_bytes >= _BLOCKS_SLICE_BYTES:
                 yield parts
                 parts = []
-                given = raw_before
-        self.properties.raw_bytes += raw_before
+                yielded_bytes = encoded_bytes
+        self.properties.raw_bytes += encoded_bytes
         del keys[:start]
         del entries[:start]
         # Less than a block remains. Rechecking it keeps one tombstone from slowing down the rest of the table.
@@ -188,7 +194,9 @@ class TableWriter:
         last = self._last_of_block
         if last is not None:
             shared = common_prefix_length(last, first)
-            self._separators.append(first[: shared + 1] if len(first) > shared + 1 else last)
+            # A separator must be less than `first`, so only a proper prefix of `first` qualifies.
+            is_proper_prefix = shared + 1 < len(first)
+            self._separators.append(first[: shared + 1] if is_proper_prefix else last)
 
     def _encode_block(
         self,

@@ -67,24 +67,29 @@ class MemoryEngine:
 
     def write(self, batch: WriteBatch) -> None:
         """Applies a batch atomically. Raises NoMergeOperator, before any change, if a merge has no operator."""
-        if not batch.plain and self._operator is None and any(type(each) is Merge for _key, each in batch.operations):
-            raise NoMergeOperator
+        if not batch.plain and self._operator is None:
+            has_merge = any(type(operation) is Merge for _key, operation in batch.operations)
+            if has_merge:
+                raise NoMergeOperator
         for key, operation in batch.operations:
             if operation is None:
                 self.delete(key)
             elif isinstance(operation, bytes):
                 self.put(key, operation)
             elif isinstance(operation, DeleteRange):
-                for found, _value in list(self.scan(key, operation.high)):
-                    self.delete(found)
+                for deleted_key, _value in list(self.scan(key, operation.high)):
+                    self.delete(deleted_key)
             else:
                 before = self.get(key)
                 operands = [operation.operand] if before is None else [before, operation.operand]
                 self.put(key, combine_operands(self._operator, operands))
 
     def scan_page(self, low: bytes, high: bytes) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-        found = list(islice(self.scan(low, high), SCAN_PAGE_PAIRS))
-        return found, found[-1][0] + b"\0" if len(found) == SCAN_PAGE_PAIRS else None
+        pairs = list(islice(self.scan(low, high), SCAN_PAGE_PAIRS))
+        if len(pairs) < SCAN_PAGE_PAIRS:
+            return pairs, None
+        last_key, _value = pairs[-1]
+        return pairs, last_key + b"\0"
 
     def snapshot(self) -> Snapshot:
         """Returns a snapshot of the current contents. O(1)."""

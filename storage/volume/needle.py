@@ -71,7 +71,8 @@ def decode_volume_header(data: bytes) -> VolumeHeader | None:
     if magic != _VOLUME_MAGIC or checksum != crc32c(data[: -_SUM.size]):
         return None
     ids = (replaced[start : start + VOLUME_ID_BYTES] for start in range(0, len(replaced), VOLUME_ID_BYTES))
-    return VolumeHeader(volume_id, tuple(each for each in ids if any(each)))
+    replaced_ids = tuple(slot for slot in ids if any(slot))  # Unused slots contain zeros.
+    return VolumeHeader(volume_id, replaced_ids)
 
 
 class NeedleRecord(NamedTuple):
@@ -97,7 +98,8 @@ class NeedleRecord(NamedTuple):
 
     def encode(self, volume_id: bytes, offset: int, synced: int) -> bytes:
         """Encodes the header for `offset` in a volume whose first `synced` bytes are durable."""
-        head = _RECORD.pack(RECORD_MAGIC, *self[:5], synced, *self[6:])
+        kind, tag, key, length, time_ms, _synced, target, target_offset = self
+        head = _RECORD.pack(RECORD_MAGIC, kind, tag, key, length, time_ms, synced, target, target_offset)
         return head + _SUM.pack(crc32c(head, _crc_seed(volume_id, offset)))
 
 
@@ -106,9 +108,11 @@ def decode_record(data: Buffer, position: int, volume_id: bytes, offset: int) ->
     end = position + _RECORD.size
     if data[position : position + len(RECORD_MAGIC)] != RECORD_MAGIC or end + _SUM.size > len(data):
         return None
-    if _SUM.unpack_from(data, end)[0] != crc32c(data[position:end], _crc_seed(volume_id, offset)):
+    (stored_checksum,) = _SUM.unpack_from(data, end)
+    if stored_checksum != crc32c(data[position:end], _crc_seed(volume_id, offset)):
         return None
-    return NeedleRecord._make(_RECORD.unpack_from(data, position)[1:])
+    fields = _RECORD.unpack_from(data, position)[1:]  # Without the magic number.
+    return NeedleRecord._make(fields)
 
 
 def _crc_seed(volume_id: bytes, offset: int) -> int:
@@ -117,7 +121,8 @@ def _crc_seed(volume_id: bytes, offset: int) -> int:
 
 def data_offset(length: int) -> int:
     """Returns the offset of a needle's data relative to its header."""
-    return HEADER_BYTES + _SUM.size * -(-length // BLOCK_BYTES)
+    block_count = -(-length // BLOCK_BYTES)
+    return HEADER_BYTES + _SUM.size * block_count
 
 
 def record_bytes(length: int) -> int:
@@ -156,7 +161,8 @@ def find_corrupt_block(sums: Buffer, blocks: memoryview, first: int = 0) -> int 
     """Returns the number of the first block that fails its checksum, or None. `blocks` starts at block `first`."""
     for start in range(0, len(blocks), BLOCK_BYTES):
         number = first + start // BLOCK_BYTES
-        if crc32c(blocks[start : start + BLOCK_BYTES]) != _SUM.unpack_from(sums, _SUM.size * number)[0]:
+        (stored_checksum,) = _SUM.unpack_from(sums, _SUM.size * number)
+        if crc32c(blocks[start : start + BLOCK_BYTES]) != stored_checksum:
             return number
     return None
 

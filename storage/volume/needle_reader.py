@@ -56,29 +56,33 @@ async def read_needle(read: ReadAt, key: bytes, place: NeedleAddress, start: int
     """Returns the verified bytes [start, end) of a needle's data. Raises NeedleCorrupted or OSError."""
     offset = place.offset
     length = place.length
-    begin = data_offset(length)
-    first = start // BLOCK_BYTES
-    blocks_start = begin + first * BLOCK_BYTES
-    blocks_end = begin + min(-(-end // BLOCK_BYTES) * BLOCK_BYTES, length)
+    data_start = data_offset(length)
+    first_block = start // BLOCK_BYTES
+    blocks_start = data_start + first_block * BLOCK_BYTES
+    end_block = -(-end // BLOCK_BYTES)
+    blocks_end = data_start + min(end_block * BLOCK_BYTES, length)
     try:
-        if first == 0:
+        if first_block == 0:
             # Read the header and the data in one call.
-            whole = memoryview(await read(max(begin, blocks_end), offset))
-            head = whole[:begin]
-            blocks = whole[begin:]
+            whole = memoryview(await read(max(data_start, blocks_end), offset))
+            head = whole[:data_start]
+            blocks = whole[data_start:]
         else:
-            head = memoryview(await read(begin, offset))
+            head = memoryview(await read(data_start, offset))
             blocks = memoryview(await read(max(0, blocks_end - blocks_start), offset + blocks_start))
     except OSError as error:
         raise _eio_to_corruption(error, place.path, offset) from error
     problem = _header_error(place.volume_id, key, offset, length, head)
     if problem is None and len(blocks) < blocks_end - blocks_start:
         problem = "a needle is cut off"
-    if problem is None and (bad := find_corrupt_block(head[HEADER_BYTES:], blocks, first)) is not None:
-        problem = f"block {bad} of a needle is damaged"
+    if problem is None:
+        corrupt_block = find_corrupt_block(head[HEADER_BYTES:], blocks, first_block)
+        if corrupt_block is not None:
+            problem = f"block {corrupt_block} of a needle is damaged"
     if problem is not None:
         raise NeedleCorrupted(place.path, offset, problem)
-    return blocks[start - first * BLOCK_BYTES : max(start, end) - first * BLOCK_BYTES]
+    skipped_bytes = first_block * BLOCK_BYTES
+    return blocks[start - skipped_bytes : max(start, end) - skipped_bytes]
 
 
 class NeedleReader:
@@ -90,8 +94,8 @@ class NeedleReader:
         self._index = index
 
     def read(self, volume: Volume, key: bytes, place: NeedleLocation, start: int, end: int) -> Awaitable[memoryview]:
-        where = NeedleAddress(volume.path, volume.volume_id, place.offset, place.length, place.tag)
-        return read_needle(partial(self._files.read, volume.path), key, where, start, end)
+        address = NeedleAddress(volume.path, volume.volume_id, place.offset, place.length, place.tag)
+        return read_needle(partial(self._files.read, volume.path), key, address, start, end)
 
     async def load_index(self, volume: Volume) -> VolumeIndex:
         """Returns a volume's index from memory, from its index file or by scanning it. Raises OSError."""
@@ -121,14 +125,16 @@ class NeedleReader:
             if not count % SORT_STEP_ENTRIES:
                 await asyncio.sleep(0)
         for window in sorted(windows):
-            entries = sorted(
-                filter(self._is_live, windows.pop(window)), key=lambda entry: NeedleLocation.decode(entry).offset
-            )
+            entries = [entry for entry in windows.pop(window) if self._is_live(entry)]
+            entries.sort(key=lambda entry: NeedleLocation.decode(entry).offset)
             entries = [entry for entry in entries if NeedleLocation.decode(entry).offset >= start]
-            if entries:
-                read = await self._read_span(volume, entries)
-                if needles := [needle for entry, needle in zip(entries, read, strict=True) if self._is_live(entry)]:
-                    yield needles
+            if not entries:
+                continue
+            scanned = await self._read_span(volume, entries)
+            # A needle may have been deleted or moved during the read.
+            needles = [needle for entry, needle in zip(entries, scanned, strict=True) if self._is_live(entry)]
+            if needles:
+                yield needles
 
     def _is_live(self, entry: bytes) -> bool:
         return self._index.get(entry[:KEY_BYTES]) == entry[KEY_BYTES:]
@@ -149,7 +155,9 @@ class NeedleReader:
         for entry, place in zip(entries, locations, strict=True):
             record = data[place.offset - begin : _record_end(place) - begin]
             key = entry[:KEY_BYTES]
-            needles.append(ScannedNeedle(key, place, record if _is_intact(volume, key, place, record) else record[:0]))
+            if not _is_intact(volume, key, place, record):
+                record = record[:0]
+            needles.append(ScannedNeedle(key, place, record))
         return needles
 
 

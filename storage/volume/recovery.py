@@ -69,7 +69,8 @@ async def open_volumes(disk: Disk, directory: str) -> RecoveredStore:
             await _recover_volume(disk, file, volume, recovered)
         finally:
             await file.close()
-    for volume in [each for each in recovered.volumes.values() if each.volume_id in replaced]:
+    superseded = [volume for volume in recovered.volumes.values() if volume.volume_id in replaced]
+    for volume in superseded:
         # The vacuum was interrupted after it had copied all live needles of this volume. The copy's rename must be
         # durable before the removal.
         await disk.sync_directory(directory)
@@ -88,62 +89,63 @@ async def remove_volume(disk: Disk, directory: str, volume: Volume) -> None:
     await disk.sync_directory(directory)
 
 
-async def _quarantine_volume(disk: Disk, opened: RecoveredStore, path: str, size: int) -> None:
+async def _quarantine_volume(disk: Disk, recovered: RecoveredStore, path: str, size: int) -> None:
     if size <= VOLUME_HEADER_BYTES:
         # The process crashed before the volume was used.
         await disk.remove(path)
         return
     log.error("the header of volume %s is damaged: its needles are missing", path)
-    opened.damaged.append((path, 0, size))
+    recovered.damaged.append((path, 0, size))
     await disk.rename(path, f"{path}.damaged")
 
 
-async def _recover_volume(disk: Disk, file: File, volume: Volume, opened: RecoveredStore) -> None:
+async def _recover_volume(disk: Disk, file: File, volume: Volume, recovered: RecoveredStore) -> None:
     volume.contents, covered = await read_index(disk, volume)
     if covered == volume.size_bytes:
         return
-    opened.unindexed.append(volume)
+    recovered.unindexed.append(volume)
     add = partial(volume.contents.add, volume.number)
-    found = await scan_records(file, volume.volume_id, covered, volume.size_bytes, add)
-    for start, end in found.damaged:
+    scan = await scan_records(file, volume.volume_id, covered, volume.size_bytes, add)
+    for start, end in scan.damaged:
         log.error("volume %s is damaged from %d to %d: the needles there are missing", volume.path, start, end)
-        opened.damaged.append((volume.path, start, end))
-    for start, end in found.torn:
+        recovered.damaged.append((volume.path, start, end))
+    for start, end in scan.torn:
         # Mark the torn range, so that it is not mistaken for corruption once later records exist.
-        gap = NeedleRecord(GAP, 0, bytes(KEY_BYTES), end - start - HEADER_BYTES, 0)
+        gap = NeedleRecord(GAP, tag=0, key=bytes(KEY_BYTES), length=end - start - HEADER_BYTES, time_ms=0)
         await file.pwrite([gap.encode(volume.volume_id, start, covered)], start)
-    if found.end < volume.size_bytes:
+    if scan.end < volume.size_bytes:
         log.info(
             "truncating %d bytes of incomplete writes at the end of volume %s",
-            volume.size_bytes - found.end,
+            volume.size_bytes - scan.end,
             volume.path,
         )
-        await file.truncate(found.end)
-        volume.size_bytes = found.end
+        await file.truncate(scan.end)
+        volume.size_bytes = scan.end
     # Sync before any append. Otherwise a later crash could restore parts of the old tail.
-    await file.rewrite_and_sync(found.synced, volume.size_bytes)
+    await file.rewrite_and_sync(scan.synced, volume.size_bytes)
 
 
-async def _build_store_index(opened: RecoveredStore) -> None:
+async def _build_store_index(recovered: RecoveredStore) -> None:
     deleted_offsets: defaultdict[bytes, set[bytes]] = defaultdict(set)
-    for volume in opened.volumes.values():
+    for volume in recovered.volumes.values():
         assert volume.contents is not None
         for target, offset in volume.contents.tombstone_targets():
             deleted_offsets[target].add(offset)
             volume.tombstones[target] += 1
     runs: list[bytes] = []
-    for volume in opened.volumes.values():
+    for volume in recovered.volumes.values():
         assert volume.contents is not None
         await volume.contents.sort()
         run, volume.living_bytes = volume.contents.live_entries(deleted_offsets[volume.volume_id])
         runs.append(run)
-    for _ in opened.index.bulk_load(runs):
+    for _ in recovered.index.bulk_load(runs):
         await asyncio.sleep(0)
-    if len(opened.index) * ENTRY_BYTES == sum(map(len, runs)):
+    are_keys_distinct = len(recovered.index) * ENTRY_BYTES == sum(map(len, runs))
+    if are_keys_distinct:
         return
     for run in runs:
         for start in range(0, len(run), ENTRY_BYTES):
             key = run[start : start + KEY_BYTES]
             value = run[start + KEY_BYTES : start + ENTRY_BYTES]
-            if opened.index.get(key) != value:
-                opened.shadowed.append(NeedleLocation.decode(value))
+            if recovered.index.get(key) != value:
+                recovered.shadowed.append(NeedleLocation.decode(value))

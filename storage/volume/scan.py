@@ -44,8 +44,9 @@ async def scan_records(
     file: File, volume_id: bytes, start: int, size: int, add: Callable[[int, NeedleRecord], object]
 ) -> ScanResult:
     """Calls `add` with the offset and header of each record from `start`, a record boundary. Raises OSError."""
-    bad: list[tuple[int, int]] = []
-    recent: list[tuple[int, NeedleRecord]] = []
+    invalid_ranges: list[tuple[int, int]] = []
+    # The offset and header of each record that no later header proves to be synced. Its data may be torn.
+    unconfirmed: list[tuple[int, NeedleRecord]] = []
     synced = position = end = start
     read_bytes = READ_BYTES_MAX
     while position + HEADER_BYTES <= size:
@@ -56,35 +57,50 @@ async def scan_records(
                 break
             if record.synced > synced:
                 synced = record.synced
-                for each in recent:
-                    if each[0] < synced:
-                        add(*each)
-                recent = [each for each in recent if each[0] >= synced]
-            recent.append((position + at, record))
+                for offset, earlier in unconfirmed:
+                    if offset < synced:
+                        add(offset, earlier)
+                unconfirmed = [(offset, earlier) for offset, earlier in unconfirmed if offset >= synced]
+            unconfirmed.append((position + at, record))
             at += record.size_bytes
             count += 1
         position += at
         end = position
-        if at + HEADER_BYTES <= len(data) or not count:
-            found = await _find_next_record(file, volume_id, position + 1, size)
-            if found is None:
+        # Unless the next header merely extends beyond `data`, the loop above has stopped at an invalid record.
+        is_invalid = at + HEADER_BYTES <= len(data) or not count
+        if is_invalid:
+            next_position = await _find_next_record(file, volume_id, position + 1, size)
+            if next_position is None:
                 break
-            bad.append((position, found))
-            position = found
-        read_bytes = READ_BYTES_MIN if count and at > count * LONG_RECORD_BYTES else READ_BYTES_MAX
-    for offset, record in recent:
-        if record.kind != NEEDLE or await _is_intact(file, offset, record):
+            invalid_ranges.append((position, next_position))
+            position = next_position
+        has_long_records = count > 0 and at > count * LONG_RECORD_BYTES
+        read_bytes = READ_BYTES_MIN if has_long_records else READ_BYTES_MAX
+    for offset, record in unconfirmed:
+        is_complete = True
+        if record.kind == NEEDLE:
+            is_complete = await _is_intact(file, offset, record)
+        if is_complete:
             add(offset, record)
         else:
-            bad.append((offset, offset + record.size_bytes))
+            invalid_ranges.append((offset, offset + record.size_bytes))
+    return _classify_ranges(invalid_ranges, end, synced)
+
+
+def _classify_ranges(invalid_ranges: list[tuple[int, int]], end: int, synced: int) -> ScanResult:
+    """Separates damaged ranges from torn ones, and moves `end` before the torn ranges that end the volume."""
     result = ScanResult(end, synced)
-    for region in sorted(bad):
-        if region[0] < synced:
-            result.damaged.append(region)
+    for range_start, range_end in sorted(invalid_ranges):
+        if range_start < synced:
+            result.damaged.append((range_start, range_end))
         else:
-            result.torn.append(region)
-    while result.torn and result.torn[-1][1] == result.end:
-        result.end = result.torn.pop()[0]
+            result.torn.append((range_start, range_end))
+    while result.torn:
+        range_start, range_end = result.torn[-1]
+        if range_end != result.end:
+            break
+        result.torn.pop()
+        result.end = range_start
     return result
 
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import suppress
-from itertools import islice, takewhile
+from itertools import islice
 from typing import NamedTuple
 
 import xxhash
@@ -29,6 +29,8 @@ from storage.volume.writer import VolumeOptions, VolumeWriter, is_full
 
 IDLE_GROWTH_BYTES_MAX = 1 << 20
 """The growth between two vacuums up to which the active volume counts as idle. A busy one is sealed when it is full."""
+_OFFSET_BITS = 32
+"""The number of low bits of a scrub position that hold an offset. The higher bits hold the volume number."""
 
 
 class StoredNeedle(NamedTuple):
@@ -71,8 +73,11 @@ class VolumeStore:
             disk, directory, opened.volumes, options, clock, random, self._on_record_durable, self._on_volume_sealed
         )
         self._putting: dict[bytes, asyncio.Future[None]] = {}
+        """The puts in progress by key. Concurrent puts of one key share an append."""
         self._digests: list[int | None] = [None] * 256
+        """The digest for each first byte of a key, or None until `key_digests` has computed it."""
         self._saving: set[asyncio.Task[None]] = set()
+        """The tasks that are writing the index files of sealed volumes."""
         self._active_bytes_seen = 0
         """The size of the active volume at the last vacuum."""
 
@@ -93,9 +98,9 @@ class VolumeStore:
         await disk.sync_directory(directory)
         opened = await open_volumes(disk, directory)
         store = VolumeStore(disk, directory, opened, options, clock, random)
-        open_ended = [each for each in store._volumes.values() if not is_full(each, options)]
-        if open_ended:
-            await store._writer.resume(max(open_ended, key=lambda volume: volume.size_bytes))
+        appendable = [volume for volume in store._volumes.values() if not is_full(volume, options)]
+        if appendable:
+            await store._writer.resume(max(appendable, key=lambda volume: volume.size_bytes))
         for volume in store._volumes.values():
             if volume is not store._writer.volume:
                 if volume in opened.unindexed:
@@ -213,12 +218,14 @@ class VolumeStore:
 
         The first call computes the digests. Afterwards they are updated incrementally.
         """
-        for first in range(256):
-            if self._digests[first] is None:
+        for first_byte in range(256):
+            if self._digests[first_byte] is None:
                 digest = 0
-                for entry in takewhile(lambda entry: entry[0] == first, self._index.entries_after(bytes([first]))):  # noqa: B023
+                for entry in self._index.entries_after(bytes([first_byte])):
+                    if entry[0] != first_byte:
+                        break
                     digest ^= xxhash.xxh3_64_intdigest(entry[:KEY_BYTES])
-                self._digests[first] = digest
+                self._digests[first_byte] = digest
                 await asyncio.sleep(0)
         return [digest or 0 for digest in self._digests]
 
@@ -254,22 +261,24 @@ class VolumeStore:
 
         Pass a yielded position to resume from it. Raises OSError.
         """
+        first_volume, first_offset = divmod(position, 1 << _OFFSET_BITS)
         for number in sorted(self._volumes):
             if self.failure is not None:
                 raise self.failure
             volume = self._volumes.get(number)
-            if number < position >> 32 or volume is None:
+            if number < first_volume or volume is None:
                 continue
-            start = position & 0xFFFFFFFF if number == position >> 32 else 0
+            start = first_offset if number == first_volume else 0
             try:
-                async for needles in self._reader.scan_live_needles(
-                    volume, await self._reader.load_index(volume), start
-                ):
+                contents = await self._reader.load_index(volume)
+                async for needles in self._reader.scan_live_needles(volume, contents, start):
                     damaged = [needle.key for needle in needles if not needle.record]
                     for key in damaged:
                         await _wait_for_appends(self._delete_needle(key))
-                    yield (number << 32) + needles[-1].place.offset + 1, damaged
-                    await asyncio.sleep(sum(len(needle.record) for needle in needles) / bytes_per_s)
+                    next_offset = needles[-1].place.offset + 1
+                    yield (number << _OFFSET_BITS) + next_offset, damaged
+                    scanned_bytes = sum(len(needle.record) for needle in needles)
+                    await asyncio.sleep(scanned_bytes / bytes_per_s)
             except FileNotFoundError:
                 if volume.living_bytes:
                     raise
@@ -301,10 +310,12 @@ class VolumeStore:
         locations = [(volume, place.offset)]
         if place.offset in volume.moved:
             locations.append(volume.moved[place.offset])
-        return [
-            self._writer.append(NeedleRecord(TOMBSTONE, 0, bytes(KEY_BYTES), 0, 0, 0, where.volume_id, offset))
-            for where, offset in locations
-        ]
+        appends = []
+        for target, offset in locations:
+            # A tombstone has no tag, key, length or time.
+            tombstone = NeedleRecord(TOMBSTONE, 0, bytes(KEY_BYTES), 0, 0, 0, target.volume_id, offset)
+            appends.append(self._writer.append(tombstone))
+        return appends
 
     def _on_record_durable(self, volume: Volume, offset: int, record: NeedleRecord) -> None:
         assert volume.contents is not None

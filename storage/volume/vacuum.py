@@ -53,15 +53,16 @@ class Vacuum:
 
     def garbage_bytes(self, volume: Volume) -> int:
         """Returns a volume's size minus its live needles and the tombstones that are still needed."""
-        ids = {each.volume_id for each in self.volumes.values()}
-        needed = sum(count for target, count in volume.tombstones.items() if target in ids)
-        return volume.size_bytes - VOLUME_HEADER_BYTES - volume.living_bytes - needed * HEADER_BYTES
+        existing_ids = {existing.volume_id for existing in self.volumes.values()}
+        needed_tombstones = sum(count for target, count in volume.tombstones.items() if target in existing_ids)
+        return volume.size_bytes - VOLUME_HEADER_BYTES - volume.living_bytes - needed_tombstones * HEADER_BYTES
 
     def pick_volumes(self, growing: Volume | None, garbage_share: float, room: int) -> list[Volume]:
         """Picks the volumes to vacuum: those with at least `garbage_share` of garbage, worst first, and small ones.
 
         Their live data totals at most `room` bytes. Volumes that contain only garbage need no space.
         """
+        # A candidate has a complete index file and no needles that an unfinished vacuum has copied.
         garbage = {
             volume.number: self.garbage_bytes(volume)
             for volume in self.volumes.values()
@@ -72,10 +73,13 @@ class Vacuum:
             volume = self.volumes[number]
             is_dirty = garbage[number] > 0 and garbage[number] >= garbage_share * volume.size_bytes
             is_small = volume.size_bytes <= SMALL_SHARE * self.options.volume_bytes_max
-            rest = volume.size_bytes - VOLUME_HEADER_BYTES - garbage[number]
-            if (is_dirty or (picked and is_small)) and rest <= max(0, room) and len(picked) < REPLACED_MAX:
+            # A small volume is only merged with a dirty one.
+            is_worthwhile = is_dirty or (is_small and bool(picked))
+            copied_bytes = volume.size_bytes - VOLUME_HEADER_BYTES - garbage[number]
+            fits = copied_bytes <= max(0, room) and len(picked) < REPLACED_MAX
+            if is_worthwhile and fits:
                 picked.append(volume)
-                room -= rest
+                room -= copied_bytes
         return picked
 
     async def compact_volumes(self, sources: list[Volume], bytes_per_s: float) -> None:
@@ -131,12 +135,21 @@ class Vacuum:
                 records.append((record, needle.record[HEADER_BYTES:]))
                 offset += record.size_bytes
             await self._append_records(target, file, records)
-            await asyncio.sleep(sum(len(needle.record) for needle in needles) / bytes_per_s)
-        needed = {each.volume_id for each in self.volumes.values() if each not in sources}
+            copied_bytes = sum(len(needle.record) for needle in needles)
+            await asyncio.sleep(copied_bytes / bytes_per_s)
+        remaining_ids = {volume.volume_id for volume in self.volumes.values() if volume not in sources}
         tombstones = [
-            NeedleRecord(TOMBSTONE, 0, bytes(KEY_BYTES), 0, 0, 0, volume_id, int.from_bytes(offset, "little"))
+            NeedleRecord(
+                TOMBSTONE,
+                tag=0,
+                key=bytes(KEY_BYTES),
+                length=0,
+                time_ms=0,
+                target=volume_id,
+                target_offset=int.from_bytes(offset, "little"),
+            )
             for volume_id, offset in contents.tombstone_targets()
-            if volume_id in needed
+            if volume_id in remaining_ids
         ]
         target.tombstones.update(record.target for record in tombstones)
         await self._append_records(target, file, [(record, memoryview(b"")) for record in tombstones])
@@ -145,8 +158,8 @@ class Vacuum:
         assert target.contents is not None
         begin = offset = target.size_bytes
         parts: list[bytes | memoryview] = []
-        for record, rest in records:
-            parts += (record.encode(target.volume_id, offset, begin), rest)
+        for record, body in records:
+            parts += (record.encode(target.volume_id, offset, begin), body)
             target.contents.add(target.number, offset, record)
             offset += record.size_bytes
         await file.pwrite(coalesce_buffers(cast(list[bytes], parts)), begin, sync=True)

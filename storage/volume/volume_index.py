@@ -102,6 +102,7 @@ class VolumeIndex:
                 await asyncio.sleep(0)
         for entries in by_first_byte:
             entries.sort()
+        # Entries that were added during the sort remain unsorted at the end.
         self.is_sorted = len(self.entries) == size
         self.entries[:size] = b"".join(chain.from_iterable(by_first_byte))
 
@@ -110,11 +111,10 @@ class VolumeIndex:
         if not deleted_offsets:
             return bytes(self.entries), self.needle_bytes
         entries = list(self.iter_entries())
-        dead = [entry for entry in entries if entry[_OFFSET] in deleted_offsets]
-        entries = [entry for entry in entries if entry[_OFFSET] not in deleted_offsets]
-        return b"".join(entries), self.needle_bytes - sum(
-            record_bytes(NeedleLocation.decode(entry).length) for entry in dead
-        )
+        deleted = [entry for entry in entries if entry[_OFFSET] in deleted_offsets]
+        live = [entry for entry in entries if entry[_OFFSET] not in deleted_offsets]
+        deleted_bytes = sum(record_bytes(NeedleLocation.decode(entry).length) for entry in deleted)
+        return b"".join(live), self.needle_bytes - deleted_bytes
 
     def encode(self, volume_id: bytes, covered_bytes: int) -> list[bytes]:
         """Returns the parts of an index file that covers the first `covered_bytes` of the volume."""
@@ -134,14 +134,16 @@ def decode_volume_index(data: bytes, volume_id: bytes, size_bytes: int) -> tuple
         return None
     if crc32c(memoryview(data)[:-_SUM_BYTES]) != int.from_bytes(data[-_SUM_BYTES:], "little"):
         return None
-    magic, index_id, covered_bytes, needle_bytes, entries, tombstones = _INDEX.unpack_from(data)
-    middle = _INDEX.size + entries
+    magic, index_id, covered_bytes, needle_bytes, entries_bytes, tombstones_bytes = _INDEX.unpack_from(data)
+    tombstones_at = _INDEX.size + entries_bytes
     if magic != _INDEX_MAGIC or index_id != volume_id or covered_bytes > size_bytes:
         return None
-    if middle + tombstones + _SUM_BYTES != len(data) or entries % ENTRY_BYTES or tombstones % _TOMBSTONE.size:
+    if tombstones_at + tombstones_bytes + _SUM_BYTES != len(data):
         return None
-    entries_data = bytearray(data[_INDEX.size : middle])
-    tombstones_data = bytearray(data[middle:-_SUM_BYTES])
+    if entries_bytes % ENTRY_BYTES or tombstones_bytes % _TOMBSTONE.size:
+        return None
+    entries_data = bytearray(data[_INDEX.size : tombstones_at])
+    tombstones_data = bytearray(data[tombstones_at:-_SUM_BYTES])
     return VolumeIndex(entries_data, tombstones_data, needle_bytes), covered_bytes
 
 

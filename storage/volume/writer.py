@@ -86,13 +86,16 @@ class VolumeWriter:
         self._on_durable = on_durable
         self._on_full = on_full
         self.volume: Volume | None = None
+        """The active volume, or None if the next write must create one."""
         self._file: File | None = None
         self._pending: list[_PendingAppend] = []
-        self._last: asyncio.Future[None] | None = None
+        self._last_append: asyncio.Future[None] | None = None
         self._flusher: asyncio.Task[None] | None = None
+        """The task that writes `_pending`, or None while the writer is idle."""
         self._free_bytes = 0
         self._free_space_checked_s = -FREE_SPACE_CHECK_S
-        self._written_since = 0
+        self._written_since_check = 0
+        """The needle bytes submitted since `_free_bytes` was read from the disk."""
         self.failure: SyncFailed | None = None
         self._closing = False
 
@@ -107,15 +110,15 @@ class VolumeWriter:
         loop = asyncio.get_running_loop()
         append = _PendingAppend(record, data, loop.create_future())
         self._pending.append(append)
-        self._last = append.done
+        self._last_append = append.done
         if self._flusher is None:
             self._flusher = loop.create_task(self._flush_or_fail(), name="volume-flush")
         return append.done
 
     async def wait_durable(self) -> None:
         """Waits until all earlier appends are durable. Raises SyncFailed."""
-        if self._last is not None:
-            await asyncio.wait([self._last])
+        if self._last_append is not None:
+            await asyncio.wait([self._last_append])
         if self.failure is not None:
             raise self.failure
 
@@ -175,8 +178,10 @@ class VolumeWriter:
             batch = self._pop_batch()
             try:
                 if not await self._has_free_space(batch):
-                    _fail_appends([each for each in batch if each.record.kind == NEEDLE], VolumesFull(self._directory))
-                    batch = [each for each in batch if each.record.kind != NEEDLE]
+                    needles = [append for append in batch if append.record.kind == NEEDLE]
+                    _fail_appends(needles, VolumesFull(self._directory))
+                    # Tombstones may use the reserved space.
+                    batch = [append for append in batch if append.record.kind != NEEDLE]
                 if batch:
                     await self._write_batch(batch)
             except BaseException:
@@ -196,25 +201,24 @@ class VolumeWriter:
         return batch
 
     async def _has_free_space(self, batch: list[_PendingAppend]) -> bool:
-        size = sum(each.record.size_bytes for each in batch if each.record.kind == NEEDLE)
+        size = sum(append.record.size_bytes for append in batch if append.record.kind == NEEDLE)
         if not size:
             return True
         now_s = self._clock.monotonic_s()
-        self._written_since += size
-        if (
-            self._written_since > FREE_SPACE_CHECK_BYTES
-            or now_s - self._free_space_checked_s >= FREE_SPACE_CHECK_S
-            or self._free_bytes - self._written_since < self._options.reserve_bytes
-        ):
+        self._written_since_check += size
+        has_written_much = self._written_since_check > FREE_SPACE_CHECK_BYTES
+        is_check_old = now_s - self._free_space_checked_s >= FREE_SPACE_CHECK_S
+        appears_full = self._free_bytes - self._written_since_check < self._options.reserve_bytes
+        if has_written_much or is_check_old or appears_full:
             self._free_bytes = await self._disk.free_bytes(self._directory)
             self._free_space_checked_s = now_s
-            self._written_since = size
-        return self._free_bytes - self._written_since >= self._options.reserve_bytes
+            self._written_since_check = size
+        return self._free_bytes - self._written_since_check >= self._options.reserve_bytes
 
     async def _write_batch(self, batch: list[_PendingAppend]) -> None:
         volume = self.volume
         file = self._file
-        needles = [each for each in batch if each.record.kind == NEEDLE]
+        needles = [append for append in batch if append.record.kind == NEEDLE]
         try:
             if volume is None or file is None or (needles and is_full(volume, self._options)):
                 volume, file = await self._roll_volume()
@@ -237,11 +241,11 @@ class VolumeWriter:
                 # A partial write must not reappear after a later, shorter record.
                 await file.truncate(volume.size_bytes)
                 await file.sync()
-            self._free_space_checked_s = -FREE_SPACE_CHECK_S
+            self._free_space_checked_s = -FREE_SPACE_CHECK_S  # Expires the cached free space.
             _fail_appends(needles or batch, VolumesFull(self._directory))
             if needles and len(needles) < len(batch):
                 # The small tombstones may still fit.
-                await self._write_batch([each for each in batch if each.record.kind != NEEDLE])
+                await self._write_batch([append for append in batch if append.record.kind != NEEDLE])
             return
         volume.size_bytes = offset
         for append, record_offset in zip(batch, offsets, strict=True):
@@ -281,12 +285,13 @@ async def create_volume(
     volume = volumes[number] = Volume(number, path, random.bytes(VOLUME_ID_BYTES), contents=VolumeIndex())
     file: File | None = None
     try:
-        path += NEW_SUFFIX if replaced else ""
+        if replaced:
+            path += NEW_SUFFIX
         if await disk.exists(path):
             # An earlier attempt failed on a full disk.
             await disk.remove(path)
         file = await disk.open(path, create=True)
-        header = VolumeHeader(volume.volume_id, tuple(each.volume_id for each in replaced))
+        header = VolumeHeader(volume.volume_id, tuple(source.volume_id for source in replaced))
         await file.pwrite([header.encode()], 0, sync=True)
         failpoint(CREATED)
         await disk.sync_directory(directory)

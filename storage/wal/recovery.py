@@ -61,7 +61,8 @@ async def find_segments(disk: Disk, directory: str) -> list[Segment]:
             head = await file.pread(SEGMENT_HEADER_BYTES, 0)
         finally:
             await file.close()
-        if name == names[-1] and size <= SEGMENT_HEADER_BYTES and (len(head) < SEGMENT_HEADER_BYTES or not any(head)):
+        is_header_unwritten = len(head) < SEGMENT_HEADER_BYTES or not any(head)
+        if name == names[-1] and size <= SEGMENT_HEADER_BYTES and is_header_unwritten:
             # Frames are written only after the header is synced, so this segment never had any.
             await disk.remove(path)
             await disk.sync_directory(directory)
@@ -75,7 +76,11 @@ async def find_segments(disk: Disk, directory: str) -> list[Segment]:
         if segments and segments[0].header.log_id != header.log_id:
             raise WalCorrupted(path, 0, "the segment belongs to another log")
         segments.append(Segment(path, header, size))
-    if segments and (segments[-1].size == SEGMENT_HEADER_BYTES or segments[0].header.first_lsn > 1):
+    if not segments:
+        return segments
+    is_last_empty = segments[-1].size == SEGMENT_HEADER_BYTES
+    has_removed_segments = segments[0].header.first_lsn > 1
+    if is_last_empty or has_removed_segments:
         # The previous process may have stopped between creating or removing a segment and syncing the directory. A
         # removed segment that reappeared after the next removal would leave a gap.
         await disk.sync_directory(directory)
@@ -123,7 +128,7 @@ class RecoveredWal:
             if segment.header.first_lsn != self.next_lsn:
                 raise WalCorrupted(segment.path, 0, f"the segment does not begin at {self.next_lsn}: one is missing")
             file = await self._disk.open(segment.path)
-            keep = False
+            is_handed_over = False
             try:
                 reader = _FrameReader(file, segment, self._frame_bytes_max)
                 while (frame := await reader.next_frame()) is not None:
@@ -149,10 +154,10 @@ class RecoveredWal:
                     segment.size = reader.offset
                 if segment is last:
                     await file.rewrite_and_sync(reader.synced_offset, segment.size)
-                    keep = True
+                    is_handed_over = True
                     self._done(file, self.next_lsn)
             finally:
-                if not keep:
+                if not is_handed_over:
                     await file.close()
 
 
@@ -173,9 +178,8 @@ class _FrameReader:
 
     async def next_frame(self) -> tuple[FrameHeader, bytes] | None:
         """Returns the next valid frame, or None at the end of the segment or at an invalid frame."""
-        header = decode_frame_header(
-            self._segment.header, self.offset, await self._read_buffered(self.offset, FRAME_HEADER_BYTES)
-        )
+        head = await self._read_buffered(self.offset, FRAME_HEADER_BYTES)
+        header = decode_frame_header(self._segment.header, self.offset, head)
         if header is None or header.body_bytes > self._frame_bytes_max:
             return None
         body = await self._read_buffered(self.offset + FRAME_HEADER_BYTES, header.body_bytes)
@@ -192,32 +196,47 @@ class _FrameReader:
         With `may_be_cut`, a write may be torn at any byte rather than only at sector boundaries, so only a later frame
         can prove corruption.
         """
-        bad = self.offset
-        head = b"" if may_be_cut else await self._read_buffered(bad, FRAME_HEADER_BYTES)
-        if len(head) == FRAME_HEADER_BYTES and await self._is_fully_written(head, bad):
-            header = decode_frame_header(self._segment.header, bad, head)
-            if header is None:
-                raise WalCorrupted(self._segment.path, bad, "a frame's header is damaged")
-            if header.body_bytes > self._frame_bytes_max:
-                raise WalCorrupted(self._segment.path, bad, "a frame is longer than the limit; was it lowered?")
-            whole = await self._read_buffered(bad, FRAME_HEADER_BYTES + header.body_bytes)
-            if len(whole) == FRAME_HEADER_BYTES + header.body_bytes and await self._is_fully_written(whole, bad):
-                raise WalCorrupted(self._segment.path, bad, "a frame's checksum is wrong")
-        # The frame looks torn, unless a later frame records that this offset had already been synced.
-        position = bad + FRAME_ALIGNMENT
+        if not may_be_cut:
+            await self._raise_if_fully_written(self.offset)
+        await self._raise_if_synced(self.offset)
+
+    async def _raise_if_fully_written(self, offset: int) -> None:
+        """Raises WalCorrupted if the invalid part of the frame at `offset` reached the file completely."""
+        head = await self._read_buffered(offset, FRAME_HEADER_BYTES)
+        if len(head) != FRAME_HEADER_BYTES:
+            return
+        if not await self._is_fully_written(head, offset):
+            return
+        header = decode_frame_header(self._segment.header, offset, head)
+        if header is None:
+            raise WalCorrupted(self._segment.path, offset, "a frame's header is damaged")
+        if header.body_bytes > self._frame_bytes_max:
+            raise WalCorrupted(self._segment.path, offset, "a frame is longer than the limit; was it lowered?")
+        frame_bytes = FRAME_HEADER_BYTES + header.body_bytes
+        frame = await self._read_buffered(offset, frame_bytes)
+        if len(frame) != frame_bytes:
+            return
+        if await self._is_fully_written(frame, offset):
+            raise WalCorrupted(self._segment.path, offset, "a frame's checksum is wrong")
+
+    async def _raise_if_synced(self, invalid_offset: int) -> None:
+        """Raises WalCorrupted if a later frame records that the frame at `invalid_offset` had been synced."""
+        position = invalid_offset + FRAME_ALIGNMENT
         while position < self._segment.size:
             chunk = await self._file.pread(READ_BYTES + FRAME_HEADER_BYTES, position)
-            found = chunk.find(FRAME_MAGIC)
-            while 0 <= found < READ_BYTES:
-                frame_position = position + found
+            magic_at = chunk.find(FRAME_MAGIC)
+            while 0 <= magic_at < READ_BYTES:
+                frame_position = position + magic_at
                 header = decode_frame_header(
-                    self._segment.header, frame_position, chunk[found : found + FRAME_HEADER_BYTES]
+                    self._segment.header, frame_position, chunk[magic_at : magic_at + FRAME_HEADER_BYTES]
                 )
-                if header is not None and header.synced_offset > bad:
+                if header is not None and header.synced_offset > invalid_offset:
                     raise WalCorrupted(
-                        self._segment.path, bad, f"a synced frame is damaged, as the frame at {frame_position} proves"
+                        self._segment.path,
+                        invalid_offset,
+                        f"a synced frame is damaged, as the frame at {frame_position} proves",
                     )
-                found = chunk.find(FRAME_MAGIC, found + 1)
+                magic_at = chunk.find(FRAME_MAGIC, magic_at + 1)
             position += READ_BYTES
 
     async def _is_fully_written(self, data: bytes, offset: int) -> bool:

@@ -61,7 +61,8 @@ class SegmentHeader:
         if len(data) < SEGMENT_HEADER_BYTES:
             raise ValueError("the segment header is cut short")
         head = data[: SEGMENT_HEADER_BYTES - _CRC.size]
-        if _CRC.unpack_from(data, len(head))[0] != _extend_crc(0, head):
+        (stored_crc,) = _CRC.unpack_from(data, len(head))
+        if stored_crc != _extend_crc(0, head):
             raise ValueError("the segment header's checksum is wrong")
         magic, version, _, first_lsn, log_id = _SEGMENT_HEADER.unpack(head)
         if magic != SEGMENT_MAGIC:
@@ -117,8 +118,10 @@ def encode_frame(
         else:
             parts += record.buffers
     length = sum(map(len, parts))
-    parts.append(b"\xa5" * (RECORD_OVERHEAD_BYTES + -(length + RECORD_OVERHEAD_BYTES) % FRAME_ALIGNMENT))
-    length += len(parts[-1])
+    alignment_bytes = -(length + RECORD_OVERHEAD_BYTES) % FRAME_ALIGNMENT
+    trailer = b"\xa5" * (RECORD_OVERHEAD_BYTES + alignment_bytes)
+    parts.append(trailer)
+    length += len(trailer)
     body = coalesce_buffers(parts)
     seed = crc = _crc_seed(segment, offset)
     for buffer in body:
@@ -132,7 +135,8 @@ def decode_frame_header(segment: SegmentHeader, offset: int, data: bytes) -> Fra
     if len(data) < FRAME_HEADER_BYTES:
         return None
     head = data[: FRAME_HEADER_BYTES - _CRC.size]
-    if _CRC.unpack_from(data, len(head))[0] != _extend_crc(_crc_seed(segment, offset), head):
+    (stored_crc,) = _CRC.unpack_from(data, len(head))
+    if stored_crc != _extend_crc(_crc_seed(segment, offset), head):
         return None
     magic, body_bytes, count, _, first_lsn, synced_offset, body_crc = _FRAME_HEADER.unpack(head)
     if magic != FRAME_MAGIC:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from errno import EBADF
+from errno import EBADF, EIO
 from functools import partial
 
 from runtime import Clock, Disk, File, Randomness, SyncFailed
@@ -103,16 +103,21 @@ class Wal:
         self._observe_sync = observe_sync
         self._sync_enabled = sync_enabled
         self._file: File | None = None
+        """The active segment's file, or None until the recovered records have been read."""
         self._offset = segments[-1].size
+        """The end of the last frame of the active segment."""
         self._synced_offset = 0
         self._marked_offset = 0
+        """The end of the last marker frame. If it differs from `_offset`, a marker is due. See MARK_DELAY_S."""
         self._padded_offset = 0
         """The end of the zeros after the last frame of the active segment, if it is above `_offset`."""
         self._next_lsn = 0
         self._pending: list[_PendingAppend] = []
         self._pending_bytes = 0
         self._flusher: asyncio.Task[None] | None = None
+        """The task that writes pending appends or a marker frame, or None while the log is idle."""
         self._timer: asyncio.TimerHandle | None = None
+        """The timer for the next marker frame."""
         self._sync_timer: asyncio.TimerHandle | None = None
         self._syncing: asyncio.Task[None] | None = None
         """The task that syncs records appended with `sync=False`, concurrently with further writes."""
@@ -235,7 +240,9 @@ class Wal:
         if self._failure is not None:
             raise self._failure
         file = self._file
-        if (sync and not self.sync_policy.is_inline) or self._flusher is not None or self._pending:
+        if sync and not self.sync_policy.is_inline:
+            return False
+        if self._flusher is not None or self._pending:
             return False
         if file is None or self._closing:
             return False
@@ -244,15 +251,19 @@ class Wal:
             if len(record) > self._record_bytes_max:
                 return False
             size += len(record) + RECORD_OVERHEAD_BYTES
+        if size > INLINE_BYTES_MAX or not records:
+            return False
         # Starting a new segment takes several syncs, so leave that to `append`.
-        if size > INLINE_BYTES_MAX or not self._fits_in_segment(self._offset + size, self._next_lsn) or not records:
+        if not self._fits_in_segment(self._offset + size, self._next_lsn):
             return False
         header = self._segments[-1].header
         try:
             frame = encode_frame(header, self._offset, self._next_lsn, self._synced_offset, records)
             frame_bytes = sum(map(len, frame))
-            if sync and self._offset + frame_bytes > self._padded_offset and frame_bytes < LARGE_RECORD_BYTES:
-                frame.append(self._extend_padding(self._offset + frame_bytes))
+            frame_end = self._offset + frame_bytes
+            extends_file = frame_end > self._padded_offset
+            if sync and extends_file and frame_bytes < LARGE_RECORD_BYTES:
+                frame.append(self._extend_padding(frame_end))
             failpoint(BEFORE_WRITE)
             took_s = file.pwrite_blocking(frame, self._offset, sync=sync and self._sync_enabled)
             failpoint(AFTER_WRITE)
@@ -302,7 +313,10 @@ class Wal:
     async def drop_before(self, lsn: int) -> None:
         """Removes the segments whose records are all below `lsn`, except for the active segment."""
         async with self._dropping:
-            while self._failure is None and len(self._segments) > 1 and self._segments[1].header.first_lsn <= lsn:
+            while self._failure is None and len(self._segments) > 1:
+                oldest_end_lsn = self._segments[1].header.first_lsn
+                if oldest_end_lsn > lsn:
+                    break
                 failpoint(BEFORE_REMOVE)
                 await self._disk.remove(self._segments[0].path)
                 # Make each removal durable, oldest first, so that a crash cannot leave a gap.
@@ -351,7 +365,7 @@ class Wal:
         if self._flusher is flusher:
             # The task was cancelled before it started, as in a loop shutdown. Fail the waiting appends.
             self._flusher = None
-            self._poison(SyncFailed(5, "the log's writer was stopped before it began"))
+            self._poison(SyncFailed(EIO, "the log's writer was stopped before it began"))
 
     def _set_timer(self, delay_s: float, callback: Callable[[], None]) -> None:
         self._clear_timer()
@@ -364,7 +378,7 @@ class Wal:
 
     async def _run_or_poison(self, work: Callable[[], Coroutine[object, None, None]]) -> None:
         """Runs `work`. If it fails or is cancelled, marks the log as failed, so that no later write succeeds."""
-        failure = SyncFailed(5, "the log's writer was stopped during a write")
+        failure = SyncFailed(EIO, "the log's writer was stopped during a write")
         finished = False
         try:
             await work()
@@ -435,7 +449,11 @@ class Wal:
                 self._set_timer(MARK_DELAY_S, self._start_marker_write)
 
     async def _write_sync_marker(self, *, sync: bool) -> None:
-        lsn = self._pending[0].last_lsn - len(self._pending[0].records) + 1 if self._pending else self._next_lsn
+        # The marker has the LSN of the first record that is not written yet.
+        lsn = self._next_lsn
+        if self._pending:
+            oldest = self._pending[0]
+            lsn = oldest.last_lsn - len(oldest.records) + 1
         header = self._segments[-1].header
         frame = encode_frame(header, self._offset, lsn, self._synced_offset, [])
         await self._write_parts(frame, sync=sync)
@@ -460,12 +478,17 @@ class Wal:
         offset = self._offset
         start = 0
         while start < len(records):
+            # Fill one frame with records[start:end].
             end = start + 1
             size = len(records[start])
-            while end < len(records) and size + len(records[end]) + RECORD_OVERHEAD_BYTES <= FRAME_BYTES_MAX:
-                size += len(records[end]) + RECORD_OVERHEAD_BYTES
+            while end < len(records):
+                record_bytes = len(records[end]) + RECORD_OVERHEAD_BYTES
+                if size + record_bytes > FRAME_BYTES_MAX:
+                    break
+                size += record_bytes
                 end += 1
-            if offset > SEGMENT_HEADER_BYTES and not self._fits_in_segment(offset + size, lsn + start):
+            segment_has_frames = offset > SEGMENT_HEADER_BYTES
+            if segment_has_frames and not self._fits_in_segment(offset + size, lsn + start):
                 if parts:
                     await self._write_parts(parts, sync=True)
                     parts = []
@@ -476,7 +499,8 @@ class Wal:
             parts += frame
             offset += sum(map(len, frame))
             start = end
-        if parts or (sync and self._synced_offset != self._offset):
+        has_unsynced_frames = self._synced_offset != self._offset
+        if parts or (sync and has_unsynced_frames):
             await self._write_parts(parts, sync=sync)
         if parts and not sync:
             self._schedule_sync()
@@ -489,7 +513,8 @@ class Wal:
             return False
         if end <= self._segment_bytes_max:
             return True
-        return count * LARGE_RECORD_BYTES < end <= LARGE_SEGMENT_FACTOR * self._segment_bytes_max
+        has_large_records = count * LARGE_RECORD_BYTES < end
+        return has_large_records and end <= LARGE_SEGMENT_FACTOR * self._segment_bytes_max
 
     async def _write_parts(self, parts: list[bytes], *, sync: bool) -> None:
         assert self._file is not None
