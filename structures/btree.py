@@ -209,8 +209,8 @@ class BTree(Generic[KeyT, ValueT]):
         while at < len(keys):
             leaf, path, bound = self._writable_path(keys[at])
             end = len(keys) if bound is None else bisect_left(keys, bound, at)
-            before = len(leaf.keys)
-            if not before or leaf.keys[-1] < keys[at]:
+            old_count = len(leaf.keys)
+            if not old_count or leaf.keys[-1] < keys[at]:
                 leaf.keys += keys[at:end]
                 leaf.values += values[at:end]
             else:
@@ -218,7 +218,7 @@ class BTree(Generic[KeyT, ValueT]):
                 joined.update(zip(keys[at:end], values[at:end], strict=True))
                 leaf.keys = sorted(joined)
                 leaf.values = list(map(joined.__getitem__, leaf.keys))
-            added = len(leaf.keys) - before
+            added = len(leaf.keys) - old_count
             for branch, _ in path:
                 branch.size += added
             self._split_oversized(leaf, path)
@@ -330,8 +330,10 @@ class BTree(Generic[KeyT, ValueT]):
             children[first] = self._delete_range_from(children[first], low, None)
             children[last] = self._delete_range_from(children[last], None, high)
             del children[first + 1 : last], keys[first : last - 1]
+        # Only the two children at the ends of the range can have become empty or underfull.
         for index in (first + 1, first):
-            if len(children) > 1 and index < len(children) and not children[index].size:
+            is_empty = index < len(children) and not children[index].size
+            if is_empty and len(children) > 1:
                 del children[index], keys[max(0, index - 1)]
         node.size = sum(child.size for child in children)
         for index in (first + 1, first):
@@ -432,17 +434,19 @@ class BTree(Generic[KeyT, ValueT]):
         start = 0 if low is None else bisect_left(node.keys, low)
         while True:
             keys = node.keys
-            end = len(keys)
-            if high is not None and end and not keys[-1] < high:
-                yield from zip(keys[start : (end := bisect_left(keys, high))], node.values[start:end], strict=True)
+            if high is not None and keys and not keys[-1] < high:
+                end = bisect_left(keys, high)
+                yield from zip(keys[start:end], node.values[start:end], strict=True)
                 return
             yield from zip(keys[start:], node.values[start:], strict=True)
             start = 0
-            while path and path[-1][1] + 1 == len(path[-1][0].children):
-                path.pop()
-            if not path:
-                return
-            branch, index = path.pop()
+            # Ascend to the nearest branch that has a further child.
+            while True:
+                if not path:
+                    return
+                branch, index = path.pop()
+                if index + 1 < len(branch.children):
+                    break
             path.append((branch, index + 1))
             descent = branch.children[index + 1]
             while isinstance(descent, _Branch):
@@ -465,11 +469,13 @@ class BTree(Generic[KeyT, ValueT]):
                 yield from zip(keys[start:end][::-1], node.values[start:end][::-1], strict=True)
             if start > 0:
                 return
-            while path and path[-1][1] == 0:
-                path.pop()
-            if not path:
-                return
-            branch, index = path.pop()
+            # Ascend to the nearest branch that has an earlier child.
+            while True:
+                if not path:
+                    return
+                branch, index = path.pop()
+                if index > 0:
+                    break
             path.append((branch, index - 1))
             descent = branch.children[index - 1]
             while isinstance(descent, _Branch):

@@ -59,12 +59,16 @@ class LfuCache(Generic[KeyT, ValueT]):
         if entry is None:
             return None
         self._increment_frequency(key)
-        return entry[0]
+        value, _weight = entry
+        return value
 
     def peek(self, key: KeyT) -> ValueT | None:
         """Returns the value or None without recording an access."""
         entry = self._entries.get(key)
-        return None if entry is None else entry[0]
+        if entry is None:
+            return None
+        value, _weight = entry
+        return value
 
     def put(self, key: KeyT, value: ValueT, weight: int = 1) -> bool:
         """Inserts or replaces a value, and returns whether it was admitted. A replacement counts as an access.
@@ -91,9 +95,10 @@ class LfuCache(Generic[KeyT, ValueT]):
         entry = self._entries.pop(key, None)
         if entry is None:
             return None
-        self.weight -= entry[1]
+        value, weight = entry
+        self.weight -= weight
         self._unlink(key, self._buckets.pop(key))
-        return entry[0]
+        return value
 
     def clear(self) -> None:
         for key in tuple(self._entries):
@@ -101,7 +106,10 @@ class LfuCache(Generic[KeyT, ValueT]):
 
     def _weight_of(self, key: KeyT) -> int:
         entry = self._entries.get(key)
-        return 0 if entry is None else entry[1]
+        if entry is None:
+            return 0
+        _value, weight = entry
+        return weight
 
     def _increment_frequency(self, key: KeyT) -> None:
         bucket = self._buckets.get(key, self._head)
@@ -137,5 +145,6 @@ class LfuCache(Generic[KeyT, ValueT]):
                 return None
             if candidate != key:
                 victims.append(candidate)
-                excess -= self._entries[candidate][1]
+                _value, candidate_weight = self._entries[candidate]
+                excess -= candidate_weight
         return victims

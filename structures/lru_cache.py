@@ -67,8 +67,8 @@ class LruCache(Generic[KeyT, ValueT]):
         victims = self._select_victims(key, weight, is_known=is_known)
         if victims is None:
             return False
-        for each in victims:
-            self.pop(each)
+        for victim in victims:
+            self.pop(victim)
         self.evictions += len(victims)
         self._values[key] = value
         self._weights[key] = weight
@@ -90,11 +90,11 @@ class LruCache(Generic[KeyT, ValueT]):
             return None
         victims: list[KeyT] = []
         frequencies = None if is_known else self._frequencies
-        for each in self._values:
+        for candidate in self._values:
             if excess <= 0:
                 break
-            if frequencies is not None and frequencies.count(each) >= frequencies.count(key):
+            if frequencies is not None and frequencies.count(candidate) >= frequencies.count(key):
                 return None
-            victims.append(each)
-            excess -= self._weights[each]
+            victims.append(candidate)
+            excess -= self._weights[candidate]
         return victims

@@ -65,20 +65,20 @@ def retained_bytes(*roots: object) -> int:
     pending = list(roots)
     total = 0
     while pending:
-        each = pending.pop()
-        if id(each) in seen:
+        item = pending.pop()
+        if id(item) in seen:
             continue
-        seen.add(id(each))
-        if type(each) is str or type(each) is bytes:
-            total += each.__sizeof__()
-        elif not isinstance(each, (type, ModuleType, Enum)):
-            total += sys.getsizeof(each)
-            if isinstance(each, FunctionType):
-                pending += (each.__closure__, each.__defaults__)
-            elif isinstance(each, dict):  # The garbage collector does not report string keys.
-                pending += (*each, *each.values())
+        seen.add(id(item))
+        if type(item) is str or type(item) is bytes:
+            total += item.__sizeof__()
+        elif not isinstance(item, (type, ModuleType, Enum)):
+            total += sys.getsizeof(item)
+            if isinstance(item, FunctionType):
+                pending += (item.__closure__, item.__defaults__)
+            elif isinstance(item, dict):  # The garbage collector does not report string keys.
+                pending += (*item, *item.values())
             else:
-                pending += gc.get_referents(each)
+                pending += gc.get_referents(item)
     return total
 
 

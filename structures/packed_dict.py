@@ -58,7 +58,7 @@ class _Buckets(list[bytes]):
 
     def bucket_index(self, key: bytes) -> int:
         index = hash(key) & self.mask
-        return index if index < len(self) else index & self.mask >> 1
+        return index if index < len(self) else index & (self.mask >> 1)
 
 
 class PackedDict(msgspec.Struct, gc=False, eq=False):
@@ -72,23 +72,25 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
     @classmethod
     def from_columns(cls, keys: Sequence[bytes], values: Sequence[bytes]) -> Self:
         """Builds a dict from distinct keys and their values, several times faster than repeated `put`."""
-        made = cls()
+        result = cls()
         size = sum(map(len, keys)) + sum(map(len, values)) + 2 * len(keys)
         is_small = size <= ONE_BUCKET_BYTES_MAX
-        if not is_small and len(keys) < size // BUCKET_BYTES_MAX:
+        bucket_count = size // BUCKET_BYTES_MAX
+        has_large_entries = len(keys) < bucket_count
+        if not is_small and has_large_entries:
             for key, value in zip(keys, values, strict=True):
-                made.put(key, value)
-            return made
-        mask = 0 if is_small else (1 << (size // BUCKET_BYTES_MAX).bit_length()) - 1
+                result.put(key, value)
+            return result
+        mask = 0 if is_small else (1 << bucket_count.bit_length()) - 1
         buckets: list[list[bytes]] = [[b""] for _ in range(mask + 1)]
         for key, value in zip(keys, values, strict=True):
-            packed = key if key.isascii() else escape_delimiters(key)
+            escaped_key = key if key.isascii() else escape_delimiters(key)
             if len(value) > VALUE_BYTES_MAX or not value.isascii():
-                value = made._encode_value(packed, value)  # noqa: PLW2901
-            buckets[hash(packed) & mask].append(b"%b\xfe%b" % (packed, value))
+                value = result._encode_value(escaped_key, value)  # noqa: PLW2901
+            buckets[hash(escaped_key) & mask].append(b"%b\xfe%b" % (escaped_key, value))
         joined = [b"\xff".join([*entries, b""]) for entries in buckets]
-        made._buckets = joined[0] if is_small else _Buckets(joined, len(keys), mask)
-        return made
+        result._buckets = joined[0] if is_small else _Buckets(joined, len(keys), mask)
+        return result
 
     def __len__(self) -> int:
         buckets = self._buckets
@@ -98,9 +100,12 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
     def size_bytes(self) -> int:
         """The approximate size of the entries, estimated from a few buckets and one overflow value."""
         buckets = [self._buckets] if isinstance(self._buckets, bytes) else self._buckets
-        seen = buckets[:: len(buckets) // 8 + 1]
-        size = sum(map(len, seen)) * len(buckets) // len(seen)
-        return size + len(self._elsewhere) * len(next(iter(self._elsewhere.values()))) if self._elsewhere else size
+        sample = buckets[:: len(buckets) // 8 + 1]
+        size = sum(map(len, sample)) * len(buckets) // len(sample)
+        if self._elsewhere:
+            overflow_value = next(iter(self._elsewhere.values()))
+            size += len(self._elsewhere) * len(overflow_value)
+        return size
 
     def __contains__(self, key: bytes) -> bool:
         if not key.isascii():
@@ -112,9 +117,11 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, PackedDict):
             return NotImplemented
-        return len(self) == len(other) and dict(zip(*self.members_and_values(), strict=True)) == dict(
-            zip(*other.members_and_values(), strict=True)
-        )
+        if len(self) != len(other):
+            return False
+        items = dict(zip(*self.members_and_values(), strict=True))
+        other_items = dict(zip(*other.members_and_values(), strict=True))
+        return items == other_items
 
     __ne__ = object.__ne__  # Delegates to `__eq__`, unlike the struct's own `__ne__`.
     __hash__ = None  # type: ignore[assignment]
@@ -127,7 +134,7 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
         start = bucket.find(b"\xff%b\xfe" % key)
         if start < 0:
             return None
-        start += len(key) + 2
+        start += len(key) + 2  # Skips the key and its two delimiters.
         value = bucket[start : bucket.index(b"\xff", start)]
         return self._decode_value(key, value) if _ESCAPE in value else value
 
@@ -145,34 +152,35 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
                 index &= buckets.mask >> 1
             bucket = buckets[index]
         start = bucket.find(b"\xff%b\xfe" % key)
-        middle = end = len(bucket)
+        value_start = end = len(bucket)
         previous = None
         if start >= 0:
-            middle = start + len(key) + 2
-            end = bucket.index(0xFF, middle)
-            previous = bucket[middle:end]
+            value_start = start + len(key) + 2
+            end = bucket.index(0xFF, value_start)
+            previous = bucket[value_start:end]
             if _ESCAPE in previous:
                 previous = self._decode_value(key, previous)
             if not replace:
                 return previous
         if self._elsewhere or len(value) > VALUE_BYTES_MAX or not value.isascii():
             value = self._encode_value(key, value)
-        before = len(bucket)
+        old_bytes = len(bucket)
         if start < 0:
             bucket = b"".join((bucket, key, b"\xfe", value, b"\xff"))
         else:
-            bucket = b"".join((bucket[:middle], value, bucket[end:]))
+            bucket = b"".join((bucket[:value_start], value, bucket[end:]))
         if isinstance(buckets, bytes):
             self._buckets = bucket
-            if len(bucket) > ONE_BUCKET_BYTES_MAX and (entries := len(self)) > 1:
-                self._buckets = buckets = _Buckets([bucket], entries, 0)
-                while len(buckets) < min(2 * ONE_BUCKET_BYTES_MAX // BUCKET_BYTES_MAX, entries):
-                    self._split_next_bucket(buckets)
+            if len(bucket) > ONE_BUCKET_BYTES_MAX:
+                entries = len(self)
+                if entries > 1:
+                    self._split_single_bucket(bucket, entries)
         else:
             buckets[index] = bucket
             if start < 0:
                 buckets.entries += 1
-            if len(bucket) > BUCKET_BYTES_MAX and len(bucket) > before and len(buckets) < buckets.entries:
+            has_outgrown_limit = len(bucket) > BUCKET_BYTES_MAX and len(bucket) > old_bytes
+            if has_outgrown_limit and len(buckets) < buckets.entries:
                 self._split_next_bucket(buckets)
         return previous
 
@@ -184,18 +192,22 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
             for key, value in zip(keys, values, strict=True):
                 self.put(key, value)
             return
+        # `put`, inlined for entries that need neither escaping nor the overflow dict.
         for key, value in zip(keys, values, strict=True):
             index = hash(key) & buckets.mask
             if index >= len(buckets):
                 index &= buckets.mask >> 1
             bucket = buckets[index]
-            before, found, rest = bucket.partition(b"\xff%b\xfe" % key)
-            if found:
-                buckets[index] = changed = b"".join((before, found, value, rest[rest.index(0xFF) :]))
+            head, delimited_key, tail = bucket.partition(b"\xff%b\xfe" % key)
+            if delimited_key:
+                later_entries = tail[tail.index(0xFF) :]
+                changed = b"".join((head, delimited_key, value, later_entries))
             else:
-                buckets[index] = changed = b"".join((bucket, key, b"\xfe", value, b"\xff"))
+                changed = b"".join((bucket, key, b"\xfe", value, b"\xff"))
                 buckets.entries += 1
-            if len(changed) > BUCKET_BYTES_MAX and len(changed) > len(bucket) and len(buckets) < buckets.entries:
+            buckets[index] = changed
+            has_outgrown_limit = len(changed) > BUCKET_BYTES_MAX and len(changed) > len(bucket)
+            if has_outgrown_limit and len(buckets) < buckets.entries:
                 self._split_next_bucket(buckets)
 
     def pop(self, key: bytes) -> bytes | None:
@@ -208,9 +220,9 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
         start = bucket.find(b"\xff%b\xfe" % key)
         if start < 0:
             return None
-        middle = start + len(key) + 2
-        end = bucket.index(b"\xff", middle)
-        value = bucket[middle:end]
+        value_start = start + len(key) + 2
+        end = bucket.index(b"\xff", value_start)
+        value = bucket[value_start:end]
         if _ESCAPE in value:
             value = self._decode_value(key, value)
             if self._elsewhere:
@@ -226,7 +238,8 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
         return value
 
     def keys(self) -> list[bytes]:
-        return self._decode_entries(self._joined_entries())[0]
+        keys, _values = self._decode_entries(self._joined_entries())
+        return keys
 
     def members_and_values(self) -> tuple[list[bytes], list[bytes]]:
         """Returns all keys and values as parallel lists."""
@@ -240,24 +253,29 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
         buckets = self._buckets
         if isinstance(buckets, bytes):
             return 0, *self._decode_entries(buckets[1:])
-        found: list[bytes] = []
+        scanned: list[bytes] = []
         missing = count
         cursor &= (1 << CURSOR_BITS) - 1
         while missing > 0:
             # Hashes in one bucket share their low bits, which are the high bits of the cursor.
             bits = buckets.mask.bit_length()
-            index = int(f"{cursor >> (CURSOR_BITS - bits):0{bits}b}"[::-1], 2)
-            low = index & (buckets.mask >> 1)
-            if low + (buckets.mask + 1 >> 1) >= len(buckets):
-                index = low
+            cursor_prefix = cursor >> (CURSOR_BITS - bits)
+            index = int(f"{cursor_prefix:0{bits}b}"[::-1], 2)  # Reverses the bits.
+            parent_index = index & (buckets.mask >> 1)
+            top_bit = (buckets.mask + 1) >> 1
+            is_parent_unsplit = parent_index + top_bit >= len(buckets)
+            if is_parent_unsplit:
+                index = parent_index
                 bits = bits - 1
-            found.append(buckets[index][1:])
+            scanned.append(buckets[index][1:])
             missing -= buckets[index].count(b"\xfe")
-            cursor = ((cursor >> (CURSOR_BITS - bits)) + 1) << (CURSOR_BITS - bits)
+            # Advance past all hashes of this bucket.
+            shift = CURSOR_BITS - bits
+            cursor = ((cursor >> shift) + 1) << shift
             if cursor >> CURSOR_BITS:
                 cursor = 0
                 break
-        return cursor, *self._decode_entries(b"".join(found))
+        return cursor, *self._decode_entries(b"".join(scanned))
 
     def random_item(self, below: Callable[[int], int]) -> tuple[bytes, bytes]:
         """Returns a uniformly random key and its value. `below(n)` must return a random integer in [0, n)."""
@@ -267,14 +285,16 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
             number = below(len(self))
         else:
             # Rejection sampling: pick a bucket and an index below a generous bound, and accept if that entry exists.
-            most = 4 * buckets.entries // len(buckets) + 4
+            entries_bound = 4 * buckets.entries // len(buckets) + 4
             while True:
                 bucket = buckets[below(len(buckets))]
                 entries = bucket.count(b"\xfe")
-                number = below(max(most, entries))
+                number = below(max(entries_bound, entries))
                 if number < entries:
                     break
-        key, _, value = bucket.split(b"\xff", number + 2)[number + 1].partition(b"\xfe")
+        # A bucket starts with a delimiter, so the first piece is empty.
+        entry = bucket.split(b"\xff", number + 2)[number + 1]
+        key, _, value = entry.partition(b"\xfe")
         return unescape_delimiters(key), self._decode_value(key, value)
 
     def copy(self) -> Self:
@@ -313,21 +333,30 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
         cells = entries.replace(b"\xfe", b"\xff").split(b"\xff")
         keys = cells[:-1:2]
         values = cells[1::2]
-        if _OVERFLOW_MARKER in entries:
+        if _OVERFLOW_MARKER in entries:  # The marker is also the escape byte.
             values = list(map(self._decode_value, keys, values))
             keys = list(map(unescape_delimiters, keys))
         return keys, values
+
+    def _split_single_bucket(self, bucket: bytes, entries: int) -> None:
+        """Replaces the single bucket with a hash table whose buckets are about half full."""
+        buckets = _Buckets([bucket], entries, 0)
+        self._buckets = buckets
+        bucket_count = min(2 * ONE_BUCKET_BYTES_MAX // BUCKET_BYTES_MAX, entries)
+        while len(buckets) < bucket_count:
+            self._split_next_bucket(buckets)
 
     def _split_next_bucket(self, buckets: _Buckets) -> None:
         """Splits the next bucket in linear-hashing order, moving about half its entries to a new bucket."""
         if len(buckets) > buckets.mask:
             buckets.mask = 2 * buckets.mask + 1
-        bit = buckets.mask + 1 >> 1
+        bit = (buckets.mask + 1) >> 1
         index = len(buckets) - bit
         kept = [b""]
         moved = [b""]
         for entry in buckets[index].split(b"\xff")[1:-1]:
-            if hash(entry.partition(b"\xfe")[0]) & bit:
+            key, _, _ = entry.partition(b"\xfe")
+            if hash(key) & bit:
                 moved.append(entry)
             else:
                 kept.append(entry)
@@ -336,7 +365,7 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
 
     def _merge_last_bucket(self, buckets: _Buckets) -> None:
         last = buckets.pop()
-        bit = buckets.mask + 1 >> 1
+        bit = (buckets.mask + 1) >> 1
         buckets[len(buckets) - bit] += last[1:]
         if len(buckets) == bit:
             buckets.mask >>= 1

@@ -16,6 +16,8 @@ LOADED_LEAF_ENTRIES = 192
 """Entries per bulk-loaded leaf, which leaves spare capacity for inserts."""
 LOAD_STEP_ENTRIES = 4096
 """Entries that `bulk_load` sorts per step, if the first two key bytes are uniformly distributed."""
+_PREFIX_COUNT = 1 << 16
+"""The number of two-byte key prefixes."""
 
 
 class PackedMap:
@@ -65,11 +67,13 @@ class PackedMap:
             return None
         value = leaf[start:end]
         self._count -= 1
-        self._leaves[leaf_index] = rest = leaf[:position] + leaf[end:]
-        if leaf_index and len(rest) < LEAF_ENTRIES_MAX // 4 * self._entry_bytes:
-            before = self._leaves[leaf_index - 1]
-            if len(before) + len(rest) <= LOADED_LEAF_ENTRIES * self._entry_bytes:
-                self._leaves[leaf_index - 1 : leaf_index + 1] = [before + rest]
+        leaf = leaf[:position] + leaf[end:]
+        self._leaves[leaf_index] = leaf
+        is_underfull = len(leaf) < LEAF_ENTRIES_MAX // 4 * self._entry_bytes
+        if is_underfull and leaf_index > 0:
+            previous = self._leaves[leaf_index - 1]
+            if len(previous) + len(leaf) <= LOADED_LEAF_ENTRIES * self._entry_bytes:
+                self._leaves[leaf_index - 1 : leaf_index + 1] = [previous + leaf]
                 del self._bounds[leaf_index]
         return value
 
@@ -92,27 +96,30 @@ class PackedMap:
         Periodically yields the number of entries consumed. Do not use the map until the iterator is exhausted.
         """
         assert not self._count
-        size = self._entry_bytes
-        steps = min(1 << 16, 1 << (sum(map(len, runs)) // size // LOAD_STEP_ENTRIES).bit_length())
+        entry_count = sum(map(len, runs)) // self._entry_bytes
+        # Each step loads an equal range of prefixes, so the number of steps is a power of two.
+        steps = 1 << (entry_count // LOAD_STEP_ENTRIES).bit_length()
+        steps = min(_PREFIX_COUNT, steps)
         starts = [0] * len(runs)
-        taken = 0
+        consumed = 0
         self._bounds.clear()
         self._leaves.clear()
         for step in range(1, steps + 1):
-            bound = (step * (1 << 16) // steps).to_bytes(3, "big")[1:] if step < steps else None
+            end_prefix = step * _PREFIX_COUNT // steps
+            bound = end_prefix.to_bytes(2, "big") if step < steps else None
             entries: list[bytes] = []
             for number, run in enumerate(runs):
                 end = len(run) if bound is None else self._lower_bound(run, bound, starts[number])
                 entries += self._split_entries(run[starts[number] : end])
                 starts[number] = end
-            taken += len(entries)
+            consumed += len(entries)
             entries.sort()
             entries = self._deduplicate(entries)
             self._count += len(entries)
             for start in range(0, len(entries), LOADED_LEAF_ENTRIES):
                 self._bounds.append(entries[start][: self._key_bytes])
                 self._leaves.append(b"".join(entries[start : start + LOADED_LEAF_ENTRIES]))
-            yield taken
+            yield consumed
         if not self._leaves:
             self._leaves.append(b"")
             self._bounds.append(b"")

@@ -41,28 +41,31 @@ class RadixTrie(MutableMapping[str, ValueT]):
 
     def __getitem__(self, key: str) -> ValueT:
         entry = self.longest_prefix(key)
-        if entry is None or len(entry[0]) != len(key):
+        if entry is None:
             raise KeyError(key)
-        return entry[1]
+        prefix, value = entry
+        if len(prefix) != len(key):
+            raise KeyError(key)
+        return value
 
     def __setitem__(self, key: str, value: ValueT) -> None:
-        path, at = self._descend(key)
+        path, matched = self._descend(key)
         node = path[-1]
-        if at < len(key) and key[at] in node.children:
-            node = _split_edge(node, key[at:])
-            at += len(node.label)
-        if at < len(key):
-            leaf: _Node[ValueT] = _Node(key[at:])
-            node.children[key[at]] = leaf
+        if matched < len(key) and key[matched] in node.children:
+            node = _split_edge(node, key[matched:])
+            matched += len(node.label)
+        if matched < len(key):
+            leaf: _Node[ValueT] = _Node(key[matched:])
+            node.children[key[matched]] = leaf
             node = leaf
         if node.entry is None:
             self._count += 1
         node.entry = key, value
 
     def __delitem__(self, key: str) -> None:
-        path, at = self._descend(key)
+        path, matched = self._descend(key)
         node = path.pop()
-        if at < len(key) or node.entry is None:
+        if matched < len(key) or node.entry is None:
             raise KeyError(key)
         node.entry = None
         self._count -= 1
@@ -81,15 +84,16 @@ class RadixTrie(MutableMapping[str, ValueT]):
 
     def prefixes_of(self, text: str) -> list[tuple[str, ValueT]]:
         """Returns all keys that are prefixes of `text`, with their values, from the shortest to the longest."""
-        return [node.entry for node in self._descend(text)[0] if node.entry is not None]
+        path, _ = self._descend(text)
+        return [node.entry for node in path if node.entry is not None]
 
     def items_with_prefix(self, prefix: str) -> Iterator[tuple[str, ValueT]]:
         """Yields the keys that start with `prefix`, with their values, in key order."""
-        path, at = self._descend(prefix)
+        path, matched = self._descend(prefix)
         stack = [path[-1]]
-        if at < len(prefix):
-            child = path[-1].children.get(prefix[at])
-            stack = [child] if child is not None and child.label.startswith(prefix[at:]) else []
+        if matched < len(prefix):
+            child = path[-1].children.get(prefix[matched])
+            stack = [child] if child is not None and child.label.startswith(prefix[matched:]) else []
         while stack:
             node = stack.pop()
             if node.entry is not None:
@@ -99,13 +103,16 @@ class RadixTrie(MutableMapping[str, ValueT]):
     def _descend(self, text: str) -> tuple[list[_Node[ValueT]], int]:
         """Returns the nodes whose keys are prefixes of `text`, from the root down, and the length of the last key."""
         node = self._root
-        at = 0
+        matched = 0
         path = [node]
-        while (child := node.children.get(text[at : at + 1])) is not None and text.startswith(child.label, at):
+        while True:
+            child = node.children.get(text[matched : matched + 1])
+            if child is None or not text.startswith(child.label, matched):
+                break
             node = child
-            at += len(node.label)
+            matched += len(node.label)
             path.append(node)
-        return path, at
+        return path, matched
 
 
 def _split_edge(parent: _Node[ValueT], suffix: str) -> _Node[ValueT]:

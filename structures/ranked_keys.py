@@ -40,9 +40,8 @@ class RankedKeys:
         del self._starts[block_index + 1 :]
         if len(block) > BLOCK_KEYS_MAX:
             # Split at the end for ascending inserts, so that blocks stay full.
-            middle = (
-                len(block) - 1 if block[-1] is key and block_index == len(self._blocks) - 1 else BLOCK_KEYS_MAX // 2
-            )
+            was_appended = block[-1] is key and block_index == len(self._blocks) - 1
+            middle = len(block) - 1 if was_appended else BLOCK_KEYS_MAX // 2
             self._blocks.insert(block_index + 1, block[middle:])
             self._firsts.insert(block_index + 1, block[middle])
             del block[middle:]
@@ -108,19 +107,25 @@ class RankedKeys:
         return block_index, rank - self._starts[block_index]
 
     def _compute_start_ranks(self, block_index: int) -> None:
-        known = len(self._starts)
-        sizes = map(len, islice(self._blocks, known - 1, block_index))
-        self._starts += islice(accumulate(sizes, initial=self._starts[-1]), 1, None)
+        """Extends `_starts` up to and including `block_index`."""
+        last_cached = len(self._starts) - 1
+        sizes = map(len, islice(self._blocks, last_cached, block_index))
+        starts = accumulate(sizes, initial=self._starts[last_cached])
+        self._starts += islice(starts, 1, None)  # The initial value is already cached.
 
     def _merge_small_blocks(self, first: int, end: int) -> None:
         """Merges small blocks with their neighbors after keys were removed from blocks [first, end)."""
         blocks = self._blocks
         firsts = self._firsts
         if end - first > 2:
+            # The removed keys are consecutive, so the inner blocks are empty.
             del blocks[first + 1 : end - 1], firsts[first + 1 : end - 1]
             end = first + 2
-        for block_index in range(min(end, len(blocks) - 1), max(first, 1) - 1, -1):
+        # Try to merge each of these blocks into its predecessor, from right to left.
+        rightmost = min(end, len(blocks) - 1)
+        leftmost = max(first, 1)
+        for block_index in range(rightmost, leftmost - 1, -1):
             if len(blocks[block_index - 1]) + len(blocks[block_index]) <= BLOCK_KEYS_MAX // 2:
                 blocks[block_index - 1] += blocks.pop(block_index)
                 del firsts[block_index]
-        del self._starts[max(first, 1) :]
+        del self._starts[leftmost:]

@@ -14,11 +14,24 @@ from functools import lru_cache, reduce
 
 POLYNOMIAL = 0x11D
 
-_EXP = [1]
-while len(_EXP) < 255:
-    _EXP.append(_EXP[-1] << 1 ^ (POLYNOMIAL if _EXP[-1] >> 7 else 0))
-_EXP += _EXP
-_LOG = {power: exponent for exponent, power in enumerate(_EXP[:255])}
+_NONZERO_ELEMENTS = 255
+
+
+def _powers_of_two() -> list[int]:
+    """Returns 2^0 to 2^254 in GF(2^8), which are all of its nonzero elements."""
+    powers = []
+    power = 1
+    for _ in range(_NONZERO_ELEMENTS):
+        powers.append(power)
+        power <<= 1
+        if power > 0xFF:
+            power ^= POLYNOMIAL
+    return powers
+
+
+_EXP = _powers_of_two() * 2
+"""The powers of 2 by exponent. The table is repeated so that a sum of two logarithms needs no modulo."""
+_LOG = {power: exponent for exponent, power in enumerate(_EXP[:_NONZERO_ELEMENTS])}
 
 
 def gf_multiply(a: int, b: int) -> int:
@@ -28,7 +41,7 @@ def gf_multiply(a: int, b: int) -> int:
 
 def gf_inverse(a: int) -> int:
     """Returns the multiplicative inverse of `a`, which must not be 0."""
-    return _EXP[255 - _LOG[a]]
+    return _EXP[_NONZERO_ELEMENTS - _LOG[a]]
 
 
 def generator_row(data_shards: int, index: int) -> list[int]:
@@ -44,8 +57,23 @@ def reconstruction_coefficients(have: tuple[int, ...], wanted: tuple[int, ...]) 
     cached.
     """
     size = len(have)
-    # Gauss-Jordan elimination: invert the generator rows of `have`.
-    rows = [generator_row(size, index) + generator_row(size, place) for place, index in enumerate(have)]
+    inverse = _invert_generator_rows(have)
+    coefficients = []
+    for index in wanted:
+        # Multiply the fragment's generator row by the inverse.
+        product = bytearray(size)
+        for factor, inverse_row in zip(generator_row(size, index), inverse, strict=True):
+            for column, value in enumerate(inverse_row):
+                product[column] ^= gf_multiply(factor, value)
+        coefficients.append(bytes(product))
+    return tuple(coefficients)
+
+
+def _invert_generator_rows(indexes: tuple[int, ...]) -> list[list[int]]:
+    """Returns the inverse of the matrix of the given generator rows, by Gauss-Jordan elimination."""
+    size = len(indexes)
+    # Each row is extended with a row of the identity matrix, which the first `size` generator rows form.
+    rows = [generator_row(size, index) + generator_row(size, position) for position, index in enumerate(indexes)]
     for column in range(size):
         pivot = next(row for row in range(column, size) if rows[row][column])
         rows[column], rows[pivot] = rows[pivot], rows[column]
@@ -55,14 +83,7 @@ def reconstruction_coefficients(have: tuple[int, ...], wanted: tuple[int, ...]) 
             factor = rows[row][column]
             if row != column and factor:
                 rows[row] = [a ^ gf_multiply(factor, b) for a, b in zip(rows[row], rows[column], strict=True)]
-    inverted = [row[size:] for row in rows]
-    return tuple(
-        bytes(
-            reduce(int.__xor__, (gf_multiply(factor, inverted[row][column]) for row, factor in enumerate(wanted_row)))
-            for column in range(size)
-        )
-        for wanted_row in (generator_row(size, index) for index in wanted)
-    )
+    return [row[size:] for row in rows]
 
 
 @lru_cache(maxsize=256)

@@ -12,6 +12,7 @@ from typing import Self
 
 LEVELS_MAX = 16
 """Maximum number of levels in a skip list, which is sufficient for 4 ** 16 keys."""
+_PROMOTION_PROBABILITY = 0.25
 
 
 class _Node:
@@ -42,7 +43,8 @@ class SkipList:
         return self._count
 
     def __contains__(self, key: bytes) -> bool:
-        following = self._path_to_key(key)[0][0].links[0]
+        previous, _ = self._path_to_key(key)[0]
+        following = previous.links[0]
         return following is not None and following.key == key
 
     def __iter__(self) -> Iterator[bytes]:
@@ -52,12 +54,13 @@ class SkipList:
     def add(self, key: bytes) -> None:
         """Adds a key. Raises ValueError if it is present."""
         height = 1
-        while height < LEVELS_MAX and self._random() < 0.25:
+        while height < LEVELS_MAX and self._random() < _PROMOTION_PROBABILITY:
             height += 1
         self._levels = max(self._levels, height)
         path = self._path_to_key(key)
         previous, rank = path[0]
-        if (following := previous.links[0]) is not None and following.key == key:
+        following = previous.links[0]
+        if following is not None and following.key == key:
             raise ValueError(f"the key {key!r} is already present")
         added = _Node(key, height)
         for level, (node, position) in enumerate(path):
@@ -73,7 +76,8 @@ class SkipList:
     def remove(self, key: bytes) -> None:
         """Removes a key. Raises KeyError if it is absent."""
         path = self._path_to_key(key)
-        removed = path[0][0].links[0]
+        previous, _ = path[0]
+        removed = previous.links[0]
         if removed is None or removed.key != key:
             raise KeyError(key)
         for level, (node, _) in enumerate(path):
@@ -85,13 +89,15 @@ class SkipList:
 
     def rank(self, key: bytes) -> int:
         """Returns the number of keys less than `key`, which may be absent."""
-        return self._path_to_key(key)[0][1]
+        _, position = self._path_to_key(key)[0]
+        return position
 
     def slice_by_rank(self, start: int, stop: int) -> list[bytes]:
         """Returns the keys with start <= rank < stop."""
         start = max(0, start)
         keys: list[bytes] = []
-        node = self._path_to_rank(start)[0][0].links[0]
+        previous, _ = self._path_to_rank(start)[0]
+        node = previous.links[0]
         while node is not None and len(keys) < stop - start:
             keys.append(node.key)
             node = node.links[0]
@@ -114,25 +120,29 @@ class SkipList:
         return type(self)(self, self._random)
 
     def _path_to_key(self, key: bytes) -> list[tuple[_Node, int]]:
-        """Returns the last node before `key` on each level, with its position. The head has position 0."""
+        """Returns the last node before `key` on each level, lowest first, with its position. The head's is 0."""
         path = []
         node = self._head
         position = 0
         for level in range(self._levels - 1, -1, -1):
-            while (following := node.links[level]) is not None and following.key < key:
+            following = node.links[level]
+            while following is not None and following.key < key:
                 position += node.spans[level]
                 node = following
+                following = node.links[level]
             path.append((node, position))
         return path[::-1]
 
     def _path_to_rank(self, rank: int) -> list[tuple[_Node, int]]:
-        """Returns the last node before `rank` on each level, with its position."""
+        """Returns the last node before `rank` on each level, lowest first, with its position."""
         path = []
         node = self._head
         position = 0
         for level in range(self._levels - 1, -1, -1):
-            while (following := node.links[level]) is not None and position + node.spans[level] <= rank:
+            following = node.links[level]
+            while following is not None and position + node.spans[level] <= rank:
                 position += node.spans[level]
                 node = following
+                following = node.links[level]
             path.append((node, position))
         return path[::-1]

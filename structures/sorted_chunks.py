@@ -9,7 +9,6 @@ chunks if there are many. No call into C takes more than a few milliseconds, whi
 from bisect import bisect_left, insort
 from collections.abc import Iterator
 from itertools import chain
-from operator import getitem
 
 CHUNK_KEYS = 8192
 """The number of keys per chunk. Sorting one chunk takes about 3 ms."""
@@ -31,8 +30,11 @@ class SortedChunks:
 
     def __init__(self) -> None:
         self._merged: list[list[bytes]] = []
+        """The permanent chunks, each merged from CHUNKS_PER_MERGE full ones."""
         self._chunks: list[list[bytes]] = []
+        """The full chunks that are not merged yet."""
         self._tail: list[bytes] = []
+        """The open chunk, which receives new keys."""
 
     def add(self, keys: list[bytes]) -> None:
         """Adds keys, which must be distinct and not yet present."""
@@ -57,13 +59,17 @@ class SortedChunks:
     def boundary_keys(self, low: bytes | None, high: bytes | None, count: int, *, reverse: bool = False) -> list[bytes]:
         """Returns every FENCE_KEYS-th key, up to `count` per chunk, from `low` or, with `reverse`, below `high`."""
         fences: list[bytes] = []
+        # A fence is the last key of each group of FENCE_KEYS keys in a chunk.
         for chunk in self._merge_and_list_chunks():
             if reverse:
                 end = len(chunk) if high is None else bisect_left(chunk, high)
                 last = end // FENCE_KEYS * FENCE_KEYS - 1
-                fences += chunk[max(last - FENCE_KEYS * (count - 1), FENCE_KEYS - 1) : last + 1 : FENCE_KEYS]
+                first = max(last - FENCE_KEYS * (count - 1), FENCE_KEYS - 1)
+                fences += chunk[first : last + 1 : FENCE_KEYS]
             else:
-                first = (0 if low is None else bisect_left(chunk, low)) // FENCE_KEYS * FENCE_KEYS + FENCE_KEYS - 1
+                start = 0 if low is None else bisect_left(chunk, low)
+                group_start = start // FENCE_KEYS * FENCE_KEYS
+                first = group_start + FENCE_KEYS - 1
                 fences += chunk[first : first + FENCE_KEYS * count : FENCE_KEYS]
         return fences
 
@@ -72,7 +78,8 @@ class SortedChunks:
         keys: list[bytes] = []
         for chunk in (*self._merged, *self._chunks, self._tail):
             start = 0 if low is None else bisect_left(chunk, low)
-            keys += chunk[start:] if high is None else chunk[start : bisect_left(chunk, high, start)]
+            end = None if high is None else bisect_left(chunk, high, start)
+            keys += chunk[start:end]
         keys.sort()
         return keys
 
@@ -86,8 +93,14 @@ class SortedChunks:
             ahead = [
                 chunk[start + step] for chunk, start in zip(chunks, starts, strict=True) if start + step < len(chunk)
             ]
-            ends = [bisect_left(chunk, min(ahead)) if ahead else len(chunk) for chunk in chunks]
-            keys = list(chain.from_iterable(map(getitem, chunks, map(slice, starts, ends))))
+            if ahead:
+                bound = min(ahead)
+                ends = [bisect_left(chunk, bound) for chunk in chunks]
+            else:
+                ends = [len(chunk) for chunk in chunks]
+            keys: list[bytes] = []
+            for chunk, start, end in zip(chunks, starts, ends, strict=True):
+                keys += chunk[start:end]
             keys.sort()
             yield keys
             if not ahead:

@@ -51,17 +51,18 @@ class ORSet(Serializable):
 
     def merge(self, other: "ORSet") -> "ORSet":
         """Returns the adds of both sets, except those that either set has observed and removed."""
-        entries = {
-            element: dots
-            for element in {**self.entries, **other.entries}
-            if (dots := self._surviving_dots(element, other) | other._surviving_dots(element, self))
-        }
+        entries = {}
+        for element in {**self.entries, **other.entries}:
+            dots = self._surviving_dots(element, other) | other._surviving_dots(element, self)
+            if dots:
+                entries[element] = dots
         return ORSet(self.context.merge(other.context), entries)
 
     def _surviving_dots(self, element: str, other: "ORSet") -> frozenset[Dot]:
         """Returns the dots (IDs of add events) of `element` in this set that `other` has not removed."""
-        shared = other.entries.get(element, ())
-        return frozenset(dot for dot in self.entries.get(element, ()) if dot in shared or not other.context.covers(dot))
+        dots = self.entries.get(element, ())
+        other_dots = other.entries.get(element, ())
+        return frozenset(dot for dot in dots if dot in other_dots or not other.context.covers(dot))
 
     def write(self, writer: Writer) -> None:
         self.context.write(writer)
@@ -78,7 +79,7 @@ class ORSet(Serializable):
         entries = {element: frozenset(codec.read(reader)) for element in reader.sorted_keys(reader.text)}
         if not all(entries.values()):
             raise MalformedState("an element of the OR-Set has no dot")
-        dots = [dot for each in entries.values() for dot in each]
+        dots = [dot for element_dots in entries.values() for dot in element_dots]
         if len(set(dots)) != len(dots):
             raise MalformedState("two elements of the OR-Set have the same dot")
         return cls(context, entries)

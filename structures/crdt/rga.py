@@ -74,6 +74,7 @@ class RGA(Serializable):
 
     def __init__(self) -> None:
         self._clock = 0
+        """The Lamport clock: the highest counter in any known character ID."""
         self._characters: dict[CharacterId, _Character] = {}
         self._deleted: set[CharacterId] = set()
         self._buffered: dict[CharacterId, list[_Character]] = {}
@@ -101,7 +102,9 @@ class RGA(Serializable):
 
     @property
     def text(self) -> str:
-        return "".join([each.value for block in self._blocks for each in compress(block.characters, block.visible)])
+        return "".join(
+            [character.value for block in self._blocks for character in compress(block.characters, block.visible)]
+        )
 
     def insert(self, replica: str, position: int, text: str) -> Insertion:
         """Inserts `text` at `position` and returns the operation to send to the other replicas.
@@ -160,16 +163,20 @@ class RGA(Serializable):
 
         Characters that one replica typed consecutively are combined into one insertion.
         """
+        ids_by_replica = sorted((replica, counter) for counter, replica in self._characters)
         runs: list[list[_Character]] = []
-        for counter, replica in sorted(self._characters, key=lambda id_: (id_[1], id_[0])):
+        previous_id = None
+        for replica, counter in ids_by_replica:
             character = self._characters[counter, replica]
-            if character.after == (counter - 1, replica) and runs and runs[-1][-1].id == character.after:
+            continues_run = character.after == previous_id == (counter - 1, replica)
+            previous_id = character.id
+            if continues_run:
                 runs[-1].append(character)
             else:
                 runs.append([character])
         runs.sort(key=lambda run: run[0].id)
         operations: list[Operation] = [
-            Insertion(run[0].id, run[0].after, "".join([each.value for each in run])) for run in runs
+            Insertion(run[0].id, run[0].after, "".join([character.value for character in run])) for run in runs
         ]
         if self._deleted:
             operations.append(Deletion(tuple(sorted(self._deleted))))
@@ -188,14 +195,15 @@ class RGA(Serializable):
     def _add(self, character: _Character) -> None:
         """Inserts a character and its buffered successors, or buffers it if its predecessor is not inserted yet."""
         self._characters[character.id] = character
-        self._clock = max(self._clock, character.id[0])
+        counter, _replica = character.id
+        self._clock = max(self._clock, counter)
         predecessor = self._head
         if character.after is not None:
-            found = self._characters.get(character.after)
-            if found is None or found.block is None:
+            known = self._characters.get(character.after)
+            if known is None or known.block is None:
                 self._buffered.setdefault(character.after, []).append(character)
                 return
-            predecessor = found
+            predecessor = known
         ready = [(character, predecessor)]
         while ready:
             character, predecessor = ready.pop()
@@ -238,16 +246,22 @@ class RGA(Serializable):
             return
         self._deleted.add(id_)
         character = self._characters.get(id_)
-        if character is not None and (block := character.block) is not None:
-            block.visible[self._index_in_block(block, character)] = 0
-            self._adjust_block_length(block, -1)
+        if character is None or character.block is None:
+            return
+        block = character.block
+        block.visible[self._index_in_block(block, character)] = 0
+        self._adjust_block_length(block, -1)
 
     def _index_in_block(self, block: _Block, character: _Character) -> int:
         characters = block.characters
         index = self._recent_index
-        return index if index < len(characters) and characters[index] is character else characters.index(character)
+        if index < len(characters) and characters[index] is character:
+            return index
+        return characters.index(character)
 
     def _id_at(self, position: int) -> CharacterId:
+        """Returns the ID of the visible character at `position`."""
+        # Descend the Fenwick tree to the block, and reduce `position` to a position within that block.
         fenwick = self._fenwick
         number = 0
         size = len(fenwick)
@@ -258,7 +272,8 @@ class RGA(Serializable):
                 position -= fenwick[number]
             step >>= 1
         block = self._blocks[number]
-        self._recent_index = next(islice(compress(range(len(block.visible)), block.visible), position, None))
+        visible_indexes = compress(range(len(block.visible)), block.visible)
+        self._recent_index = next(islice(visible_indexes, position, None))
         return block.characters[self._recent_index].id
 
     def _adjust_block_length(self, block: _Block, change: int) -> None:
@@ -274,14 +289,19 @@ class RGA(Serializable):
         """Replaces a block with its two halves, then renumbers the blocks and rebuilds the Fenwick tree."""
         lengths = self._fenwick
         for node in range(len(lengths) - 1, 0, -1):  # Converts the partial sums back to block lengths.
-            if (parent := node + (node & -node)) < len(lengths):
+            parent = node + (node & -node)
+            if parent < len(lengths):
                 lengths[parent] -= lengths[node]
         middle = len(block.characters) // 2
         number = block.number
-        halves = [_Block(block.characters[part], block.visible[part]) for part in (slice(middle), slice(middle, None))]
+        halves = [
+            _Block(block.characters[:middle], block.visible[:middle]),
+            _Block(block.characters[middle:], block.visible[middle:]),
+        ]
         self._blocks[number : number + 1] = halves
         lengths[number + 1 : number + 2] = [half.visible.count(1) for half in halves]
-        for node, each in enumerate(self._blocks, 1):
-            each.number = node - 1
-            if (parent := node + (node & -node)) < len(lengths):
+        for node, renumbered in enumerate(self._blocks, 1):
+            renumbered.number = node - 1
+            parent = node + (node & -node)
+            if parent < len(lengths):
                 lengths[parent] += lengths[node]

@@ -21,6 +21,8 @@ REPLICA_LENGTH_MAX = 64
 ENCODED_BYTES_MAX = 16 << 20
 CHARACTERS_MAX = 1_000_000
 """Maximum number of inserted characters, and of deleted characters, in one message or serialized state."""
+_DOCUMENT_START = (0, 0)
+"""The serialized key (replica number and counter) of the position before the first character."""
 
 
 def _check_id(character: CharacterId) -> None:
@@ -45,11 +47,13 @@ class Insertion(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
     def __post_init__(self) -> None:
         _check_id(self.first)
-        if self.first[0] + len(self.text) - 1 > COUNTER_MAX:
+        first_counter, _ = self.first
+        if first_counter + len(self.text) - 1 > COUNTER_MAX:
             raise MalformedState(f"an RGA counter must not exceed {COUNTER_MAX}")
         if self.after is not None:
             _check_id(self.after)
-            if self.after[0] >= self.first[0]:
+            after_counter, _ = self.after
+            if after_counter >= first_counter:
                 raise MalformedState("an insertion must have a higher counter than the character that it follows")
         try:
             self.text.encode()
@@ -98,32 +102,45 @@ def write_state(writer: Writer, operations: list[Operation]) -> None:
     An ID is written as the number of its replica name, from 1, and its counter. (0, 0) is the start of the document.
     """
     _check_character_limit(operations)
-    insertions = [each for each in operations if isinstance(each, Insertion)]
-    deleted = [id_ for each in operations if isinstance(each, Deletion) for id_ in each.characters]
-    ids = [*deleted, *(id_ for each in insertions for id_ in (each.first, each.after) if id_ is not None)]
-    numbers = {name: number for number, name in enumerate(sorted({name for _, name in ids}), 1)}
+    insertions = [operation for operation in operations if isinstance(operation, Insertion)]
+    deletions = [operation for operation in operations if isinstance(operation, Deletion)]
+    deleted = [id_ for deletion in deletions for id_ in deletion.characters]
+    ids = list(deleted)
+    for insertion in insertions:
+        ids.append(insertion.first)
+        if insertion.after is not None:
+            ids.append(insertion.after)
+    names = sorted({name for _, name in ids})
+    numbers = {name: number for number, name in enumerate(names, 1)}
 
     def write_id(id_: CharacterId | None) -> None:
-        writer.count(numbers[id_[1]] if id_ else 0)
-        writer.integer(id_[0] if id_ else 0)
+        if id_ is None:
+            replica_number, counter = _DOCUMENT_START
+        else:
+            counter, name = id_
+            replica_number = numbers[name]
+        writer.count(replica_number)
+        writer.integer(counter)
 
     writer.count(len(numbers))
     for name in numbers:
         writer.text(name)
     writer.count(len(insertions))
-    for insertion in sorted(insertions, key=lambda each: each.first[::-1]):
+    # The reader requires IDs in order of replica and then counter, which is the reverse of their fields.
+    for insertion in sorted(insertions, key=lambda insertion: insertion.first[::-1]):
         write_id(insertion.first)
         write_id(insertion.after)
         writer.text(insertion.text)
     ranges: list[list[CharacterId]] = []
     for counter, name in sorted(deleted, key=lambda id_: id_[::-1]):
-        if not ranges or ranges[-1][-1] != (counter - 1, name):
+        continues_range = bool(ranges) and ranges[-1][-1] == (counter - 1, name)
+        if not continues_range:
             ranges.append([])
         ranges[-1].append((counter, name))
     writer.count(len(ranges))
-    for each in ranges:
-        write_id(each[0])
-        writer.count(len(each))
+    for range_ids in ranges:
+        write_id(range_ids[0])
+        writer.count(len(range_ids))
 
 
 def read_operations(reader: Reader) -> list[Operation]:
@@ -138,37 +155,43 @@ def read_operations(reader: Reader) -> list[Operation]:
         return reader.count(), reader.integer()
 
     def to_id(key: tuple[int, int]) -> CharacterId:
-        if not 1 <= key[0] <= len(names):
-            raise MalformedState(f"the RGA refers to replica {key[0]}, but lists {len(names)} replicas")
-        return key[1], names[key[0] - 1]
+        replica_number, counter = key
+        if not 1 <= replica_number <= len(names):
+            raise MalformedState(f"the RGA refers to replica {replica_number}, but lists {len(names)} replicas")
+        return counter, names[replica_number - 1]
 
     insertions: list[Insertion] = []
-    end = (0, 0)
+    previous_end = _DOCUMENT_START
     for key in reader.sorted_keys(read_key):
-        if key < end:
+        if key < previous_end:
             raise MalformedState("two characters of the RGA have the same ID")
-        after = read_key()
-        insertions.append(Insertion(to_id(key), None if after == (0, 0) else to_id(after), reader.text()))
-        if not insertions[-1].text:
+        after_key = read_key()
+        first_id = to_id(key)
+        after_id = None if after_key == _DOCUMENT_START else to_id(after_key)
+        insertion = Insertion(first_id, after_id, reader.text())
+        if not insertion.text:
             raise MalformedState("the RGA contains an empty insertion")
-        end = (key[0], key[1] + len(insertions[-1].text))
+        insertions.append(insertion)
+        replica_number, first = key
+        previous_end = (replica_number, first + len(insertion.text))
     _check_character_limit([*insertions])
     ranges: list[tuple[str, range]] = []
-    end = (0, 0)
+    previous_end = _DOCUMENT_START
     for key in reader.sorted_keys(read_key):
+        replica_number, _ = key
         first, name = to_id(key)
         count = reader.count()
-        if key < end or not count:
+        if key < previous_end or not count:
             raise MalformedState("a range of deleted RGA characters is empty or overlaps another")
         _check_id((first, name))
         _check_id((first + count - 1, name))
         ranges.append((name, range(first, first + count)))
-        end = (key[0], first + count)
+        previous_end = (replica_number, first + count)
     if sum(len(counters) for _, counters in ranges) > CHARACTERS_MAX:
         raise MalformedState(f"the RGA operations delete more than {CHARACTERS_MAX} characters")
     reader.expect_end()
     deleted = tuple((counter, name) for name, counters in ranges for counter in counters)
-    return [*sorted(insertions, key=lambda each: each.first), Deletion(deleted)]
+    return [*sorted(insertions, key=lambda insertion: insertion.first), Deletion(deleted)]
 
 
 def _check_size_limit(data: bytes | str) -> None:
@@ -177,7 +200,7 @@ def _check_size_limit(data: bytes | str) -> None:
 
 
 def _check_character_limit(operations: list[Operation]) -> None:
-    if sum(len(each.text) for each in operations if isinstance(each, Insertion)) > CHARACTERS_MAX:
+    if sum(len(operation.text) for operation in operations if isinstance(operation, Insertion)) > CHARACTERS_MAX:
         raise MalformedState(f"the RGA operations insert more than {CHARACTERS_MAX} characters")
-    if sum(len(each.characters) for each in operations if isinstance(each, Deletion)) > CHARACTERS_MAX:
+    if sum(len(operation.characters) for operation in operations if isinstance(operation, Deletion)) > CHARACTERS_MAX:
         raise MalformedState(f"the RGA operations delete more than {CHARACTERS_MAX} characters")
