@@ -52,13 +52,14 @@ class _Subword(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Part(msgspec.Struct, frozen=True, gc=False):
-    """An output term, with its offsets in the input term and its first and following position relative to it."""
+    """An output term. Its offsets and positions are relative to the input term."""
 
     term: str
     start: int
     end: int
     position: int
     next_position: int
+    """The first position after those that the part spans."""
 
 
 def _join(term: str, subwords: list[_Subword], position: int, next_position: int) -> _Part:
@@ -115,7 +116,7 @@ class WordDelimiter:
 
     def _place(self, replacements: Iterable[tuple[Token, list[Token]]]) -> Iterator[Token]:
         """Converts the relative positions of each token's parts to positions in the output, which never decrease."""
-        shift = 0
+        shift = 0  # The positions that the earlier tokens have added or removed.
         position = 0
         for token, parts in replacements:
             base = token.position + shift
@@ -133,7 +134,8 @@ class WordDelimiter:
         if term in self._protected or (token.is_keyword and self._ignores_keywords):
             return [replace(token, position=0)]
         subwords = self._subwords(term)
-        if len(subwords) == 1 and subwords[0].end - subwords[0].start == len(term):
+        is_single_subword = len(subwords) == 1 and subwords[0].end - subwords[0].start == len(term)
+        if is_single_subword:
             return [replace(token, position=0)]
         parts = self._parts(term, subwords)
         if self._preserves_original:
@@ -144,7 +146,8 @@ class WordDelimiter:
     def _to_token(self, part: _Part, original: Token) -> Token:
         start = original.start
         end = original.end
-        if self._adjusts_offsets and end - start == len(original.term):
+        offsets_match_term = end - start == len(original.term)
+        if self._adjusts_offsets and offsets_match_term:
             start = original.start + part.start
             end = original.start + part.end
         length = part.next_position - part.position if self.is_graph else 1
@@ -159,7 +162,7 @@ class WordDelimiter:
     def _subwords(self, term: str) -> list[_Subword]:
         known = self._known_types
         types = [known[character] if character in known else _default_type(character) for character in term]
-        types.append(_DELIMITER)
+        types.append(_DELIMITER)  # This sentinel ends the last subword.
         subwords = []
         start = 0
         while start < len(term):
@@ -196,11 +199,13 @@ class WordDelimiter:
                 for subword in run:
                     parts.append(_join(term, [subword], position, position + 1))
                     position += 1
-            if catenates and (len(run) > 1 or not generates):
-                position = max(position, run_position + 1)
+            is_already_generated = generates and len(run) == 1
+            if catenates and not is_already_generated:
+                position = max(position, run_position + 1)  # The run takes at least one position.
                 parts.append(_join(term, run, run_position, position))
                 catenated_count = len(run)
-        if self._catenates_all and catenated_count < len(subwords):
+        is_already_catenated = catenated_count >= len(subwords)
+        if self._catenates_all and not is_already_catenated:
             parts.append(_join(term, subwords, 0, max(position, 1)))
         if self.is_graph:  # Of the parts with one start, the longest is first.
             return sorted(parts, key=lambda part: (part.start, -part.end))
