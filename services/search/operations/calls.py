@@ -68,6 +68,7 @@ class _Paging(Struct):
 
 class _Cursor(Struct, array_like=True):
     seen: Annotated[int, Meta(ge=0)] = 0
+    """The number of hits on the earlier pages."""
     after: list[Raw] = []
     """The sort values of the last hit."""
 
@@ -220,11 +221,13 @@ def _parse_query(query: str) -> tuple[dict[str, object], _Paging]:
 def _page_body(body: dict[str, object], paging: _Paging, cursor: _Cursor) -> dict[str, object]:
     """Returns the body for the hits after `cursor`. `search_after` is not limited to the first 10,000, as `from` is."""
     body = {"track_total_hits": True, **body}
-    if body.get("query", _ALL_DOCUMENTS) is not _ALL_DOCUMENTS:  # Highlighting analyzes every field of every hit.
+    has_query = body.get("query", _ALL_DOCUMENTS) is not _ALL_DOCUMENTS
+    if has_query:  # Highlighting analyzes every field of every hit.
         body["highlight"] = {**_HIGHLIGHT, **paging.highlight, **_HIGHLIGHT_MARKUP}
     if cursor.seen:
         body = {name: value for name, value in body.items() if name not in _FIRST_PAGE_ONLY}
-    if not body.keys().isdisjoint(_OFFSET_PAGED):
+    pages_by_offset = not body.keys().isdisjoint(_OFFSET_PAGED)
+    if pages_by_offset:
         return body | {"from": paging.start + cursor.seen}
     body["sort"] = [*as_list(paging.sort or "_score"), "_index", "_id"]  # The last two keys break ties.
     if cursor.after:
@@ -247,14 +250,17 @@ def _describe_gaps(response: _Response) -> str:
 async def _fetch_page(
     context: CallContext, index: str, body: dict[str, object], limit: int, remaining: int
 ) -> tuple[_Response, int]:
-    """Requests one hit more than `limit`, which it lowers until the response fits. Returns both."""
+    """Returns a response and the page size, which is `limit` or lower if the response would be too large."""
     while True:
+        size = min(limit + 1, remaining)  # The extra hit shows whether there is a next page.
         try:
-            return await _run_search(context, index, body | {"size": min(limit + 1, remaining)}), limit
+            response = await _run_search(context, index, body | {"size": size})
         except HttpError as error:
             if error.status != _RESPONSE_TOO_LARGE or limit == 1:
                 raise
             limit = max(1, limit // _PAGE_SHRINK_FACTOR)
+        else:
+            return response, limit
 
 
 async def _search(context: CallContext, request: _Search) -> dict[str, object]:
@@ -265,7 +271,9 @@ async def _search(context: CallContext, request: _Search) -> dict[str, object]:
     except (msgspec.DecodeError, RecursionError):
         raise HttpError(400, "the cursor is invalid") from None
     body = _page_body(body, paging, cursor)
-    remaining = request.limit + 1 if paging.size is None else max(0, paging.size - cursor.seen)
+    remaining = request.limit + 1
+    if paging.size is not None:
+        remaining = max(0, paging.size - cursor.seen)
     response, limit = await _fetch_page(context, request.index, body, request.limit, remaining)
     hits = response.hits.hits[:limit]
     next_cursor = ""

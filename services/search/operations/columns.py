@@ -1,4 +1,7 @@
-"""Infers the type of a CSV column or a JSON field from all of its values."""
+"""Infers the type of a CSV column or a JSON field from all of its values.
+
+A reading is one way to parse a cell, named by a key of `READERS`: a decimal mark, a date order or `boolean`.
+"""
 
 import re
 import sys
@@ -75,6 +78,7 @@ class Field:
         self._first: Any = None
         """The first value, from which the index would derive the type."""
         self._has_text = False
+        """Whether a value is a string that the index cannot convert to the type of the first value."""
         self._fraction: Example | None = None
         """The first number that is not an integer."""
         self._imprecise: Example | None = None
@@ -86,7 +90,7 @@ class Field:
         if type(value) is str:
             self._has_text = self._has_text or not self._is_coerced(value)
         elif type(value) in (int, float):
-            if self._fraction is None and value % 1:
+            if self._fraction is None and value % 1 != 0:
                 self._fraction = Example(line, value)
             if self._imprecise is None and not _fits_float32(value):
                 self._imprecise = Example(line, value)
@@ -163,6 +167,7 @@ class Column:
     def __init__(self, name: str, readings: Collection[str]) -> None:
         self.name = name
         self.readings = list(readings)
+        """The readings that fit every cell so far."""
         self.reading = ""
         """The chosen key of `READERS`, or an empty string for text."""
         self._typed_count = 0
@@ -175,7 +180,9 @@ class Column:
         """Whether every number so far can be a spreadsheet's date."""
         self._serial_dates = _SERIAL_DATES if _DATE_NAME.search(name) else _RECENT_SERIAL_DATES
         self._fraction_lengths: set[int] = set()
+        """The numbers of digits after the dot, in the cells that could be versions."""
         self._units: dict[str, Example] = {}
+        """The first cell with each currency or percent sign."""
         self._examples: dict[_Finding, Example] = {}
 
     def add(self, line: int, cell: str) -> None:
@@ -195,8 +202,10 @@ class Column:
         elif len(set(values.values())) > 1:
             self._examples.setdefault(_Finding.AMBIGUOUS, example)
         self.readings = list(values)
-        if values and cell not in values.values() and not _DECIMAL.fullmatch(cell):
-            self._is_reformatted = True
+        if values:
+            is_unchanged = cell in values.values() or _DECIMAL.fullmatch(cell)
+            if not is_unchanged:
+                self._is_reformatted = True
         if numbers := [values[mark] for mark in DECIMAL_MARKS if mark in values]:
             self._add_number(example, numbers)
 
@@ -220,8 +229,12 @@ class Column:
                 self._examples.setdefault(_Finding.PADDED, example)
 
     def decide(self, known: Collection[str], *, has_decimal_commas: bool) -> Problem | None:
-        """Chooses the reading, and returns a warning. `known` has the only possible readings of the other columns."""
-        choices = [reading for reading in self.readings if reading in known] or self.readings
+        """Chooses the reading, and returns a warning if there is one.
+
+        `known` has each reading that is the only one to fit some column of the file. These readings are preferred.
+        """
+        preferred = [reading for reading in self.readings if reading in known]
+        choices = preferred or self.readings
         if not choices:
             return self._explain_text()
         if len(self._units) > 1:
@@ -248,13 +261,16 @@ class Column:
         has_comma = "," in example.value
         if len(choices) == 1:
             # The other columns have decimal points, but the delimiter suggests decimal commas.
-            if self.reading == "." and has_decimal_commas and has_comma and "," in self.readings:
+            could_be_decimal_comma = has_decimal_commas and has_comma and "," in self.readings
+            if self.reading == "." and could_be_decimal_comma:
                 return self._as_text(example, _ASK_DECIMAL_MARK)
-        elif self.reading in DATE_ORDERS:
+            return None
+        if self.reading in DATE_ORDERS:
             return self._as_text(example, "is ambiguous; add --date-order dmy or --date-order mdy")
-        elif has_comma and not has_decimal_commas:
+        # Both decimal marks fit the column.
+        if has_comma and not has_decimal_commas:
             return self._as_text(example, _ASK_DECIMAL_MARK)
-        elif has_comma:
+        if has_comma:
             self.reading = ","
         elif has_decimal_commas:
             return Problem(example.line, f"the dot in {example.value} in column {self.name} is read as a decimal point")

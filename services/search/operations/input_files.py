@@ -107,6 +107,7 @@ class InputFile:
         """The fields that `validate` found, by path."""
         self._path = path
         self._delimiter = "\t" if delimiter == "\\t" else delimiter
+        """The CSV delimiter, or an empty string until it is detected."""
         if len(self._delimiter) > 1 or self._delimiter in ('"', "\r", "\n"):
             raise OperatorError("--delimiter must be one character other than a quote or a line break", code=2)
         self._id_field = id_field
@@ -114,12 +115,13 @@ class InputFile:
         if not 0 <= header_line <= path.stat().st_size:
             raise OperatorError("--header-line must be the number of a line of the file", code=2)
         self._header_line = header_line
+        """The line number of the CSV header, or 0 until it is detected."""
         decimal_marks = (decimal_mark,) if decimal_mark else DECIMAL_MARKS
         date_orders = (date_order,) if date_order else DATE_ORDERS
         self._readings = [*decimal_marks, *date_orders, "boolean"]
         self._columns: dict[str, Column] = {}
         self._verbatim: set[str] = set()
-        """The columns of `keep_as_text`."""
+        """The names of the columns that were passed to `keep_as_text`."""
         self._record_characters = 0
         """The characters that have been read since the end of the last record."""
         self._is_csv = (file_format or self._detect_format()) != "jsonl"
@@ -162,6 +164,7 @@ class InputFile:
             self._verbatim.add(name)
 
     def _find_table(self) -> None:
+        """Detects the delimiter and the header line of a CSV file, unless they were given."""
         sample = []
         for text in islice(self._lines(), self._header_line + SAMPLE_LINES):
             self._record_characters = 0
@@ -219,17 +222,20 @@ class InputFile:
 
     def documents(self) -> Iterator[InputDocument]:
         """Yields the documents in the order of the file."""
-        for line, fields, source in self._records():
+        for line, fields, original in self._records():
             document_id = self._document_id(line, fields)
             # The index rejects a document that contains its metadata field.
-            metadata = fields.pop(METADATA_ID, None) if self._id_field in ("", METADATA_ID) else None
+            metadata_id = None
+            if self._id_field in ("", METADATA_ID):
+                metadata_id = fields.pop(METADATA_ID, None)
             if self._is_csv:
-                yield InputDocument(line, document_id, msgspec.json.encode(self._converted(line, fields)))
-            elif metadata is not None:
-                raw = msgspec.json.decode(source, type=dict[str, msgspec.Raw])  # Decoding would round the numbers.
-                yield InputDocument(line, document_id, msgspec.json.encode({name: raw[name] for name in fields}))
+                source = msgspec.json.encode(self._converted(line, fields))
+            elif metadata_id is not None:
+                raw = msgspec.json.decode(original, type=dict[str, msgspec.Raw])  # Decoding would round the numbers.
+                source = msgspec.json.encode({name: raw[name] for name in fields})
             else:
-                yield InputDocument(line, document_id, source)
+                source = original
+            yield InputDocument(line, document_id, source)
 
     def _converted(self, line: int, cells: dict[str, str]) -> dict[str, Any]:
         values = {}
@@ -259,7 +265,8 @@ class InputFile:
             raise self._error(line, f"the ID field {name} has no value; the record's fields are: {present}")
         if isinstance(value, dict):  # mongoexport writes an ObjectId as an object.
             value = value.get("$oid")
-        if type(value) not in (str, int) or not 0 < len(str(value).encode()) <= ID_BYTES_MAX:
+        id_bytes = len(str(value).encode()) if type(value) in (str, int) else 0
+        if not 0 < id_bytes <= ID_BYTES_MAX:
             raise self._error(line, f"field {name} must be an integer or text of 1 to {ID_BYTES_MAX} bytes")
         return str(value)
 
@@ -313,6 +320,7 @@ class InputFile:
             self._record_characters = 0
         first = next(lines, "")
         csv.field_size_limit(RECORD_CHARACTERS_MAX)
+        # Spaces after the delimiter are padding if every delimiter in the header has one.
         is_padded = delimiter in first and first.count(delimiter) == first.count(delimiter + " ")
         reader = csv.reader(chain([first], lines), delimiter=delimiter, skipinitialspace=is_padded, strict=True)
         names: list[str] = []
@@ -339,7 +347,8 @@ class InputFile:
 
     def _csv_fields(self, line: int, names: list[str], row: list[str]) -> dict[str, str]:
         """Returns the non-empty cells of a row, by field name."""
-        if len(row) < len(names) or any(row[len(names) :]):
+        extra_cells = row[len(names) :]
+        if len(row) < len(names) or any(extra_cells):
             problem = f"the header has {len(names)} columns, but this row has {len(row)}"
             raise self._error(line, f"{problem}; if line {self._header_line} is not the header, add --header-line N")
         fields = {}
