@@ -146,7 +146,8 @@ class _Parser:
                 continue
             conjunction = "" if is_first else self._take_operator(_CONJUNCTION)
             modifier = self._take_operator(_MODIFIER)
-            with self._leaves.negation() if modifier in _NEGATIONS else nullcontext():
+            context = self._leaves.negation() if modifier in _NEGATIONS else nullcontext()
+            with context:
                 query = self._clause(target, depth)
             if clauses:
                 self._apply_conjunction(clauses[-1], conjunction)
@@ -224,9 +225,11 @@ class _Parser:
         """Consumes `NAME:` and returns the name. Returns an empty string if the clause has none."""
         start = self._position
         word = self._take(_WORD)
-        if word and not word[0].startswith(("<", ">")) and self._take_text(":"):
+        name = word[0] if word else ""
+        is_comparison = name.startswith(("<", ">"))
+        if name and not is_comparison and self._take_text(":"):
             self._take(_SPACE)
-            return word[0]
+            return name
         self._position = start
         return ""
 
@@ -234,7 +237,8 @@ class _Parser:
         builder = self._builder
         if quoted := self._take(_QUOTED):
             tilde = self._take(_TILDE)
-            return builder.phrase(target, _unescape(quoted[1]), slop_text=tilde[1] if tilde else "")
+            slop_text = tilde[1] if tilde else ""
+            return builder.phrase(target, _unescape(quoted[1]), slop_text)
         if (bounds := self._bounds()) is not None:
             return builder.range(target, bounds)
         if regexp := self._take(_REGEXP):

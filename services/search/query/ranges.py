@@ -23,9 +23,11 @@ _LOWER_BOUNDS = ("gt", "gte")
 _INCLUSIVE_BOUNDS = ("gte", "lte")
 _BOUNDS_AFTER_VALUE = ("gt", "lte")
 """The operators that cut a range just after their value. The other two cut it just before."""
+# `_range_at_zero` compares these ranks, because Python treats -0.0 and 0.0 as equal.
+_NEGATIVE_NUMBER = -2
 _NEGATIVE_ZERO = -1
 _POSITIVE_ZERO = 1
-"""The positions of the two zeros on a scale on which all other numbers are at -2 or 2."""
+_POSITIVE_NUMBER = 2
 
 
 class DateOptions(Struct, frozen=True):
@@ -52,6 +54,7 @@ def value_range(field: Field, bounds: dict[str, Any], dates: DateOptions) -> q.Q
         is_lower = operator in _LOWER_BOUNDS
         bound = _indexed_bound(field, operator, value, dates)
         if isinstance(bound, int) and not -LONG_MAX - 1 <= bound <= LONG_MAX:
+            # A bound beyond 64 bits excludes either all values or none.
             excludes_all = bound > 0 if is_lower else bound < 0
             if excludes_all:
                 return q.NOTHING
@@ -137,10 +140,13 @@ def _range_at_zero(query: q.Range, field: Field, bounds: dict[str, Any]) -> q.Qu
     included_zeros = {_NEGATIVE_ZERO, _POSITIVE_ZERO}
     for operator, value in bounds.items():
         bound = query.lower if operator in _LOWER_BOUNDS else query.upper
-        position = _NEGATIVE_ZERO if is_negative(value) else _POSITIVE_ZERO
-        if bound != 0:
-            position *= 2
-        included_zeros = {zero for zero in included_zeros if _COMPARISONS[operator](zero, position)}
+        if bound == 0:
+            rank = _NEGATIVE_ZERO if is_negative(value) else _POSITIVE_ZERO
+        else:
+            rank = _NEGATIVE_NUMBER if is_negative(value) else _POSITIVE_NUMBER
+        compare = _COMPARISONS[operator]
+        included_zeros = {zero for zero in included_zeros if compare(zero, rank)}
+    # The index stores both zeros as 0.0. If only one is included, the range excludes 0.0, and `or_zero` adds that one.
     includes_both = len(included_zeros) == 2
     if query.lower == 0:
         query = replace(query, lower=0.0, include_lower=includes_both)

@@ -204,6 +204,7 @@ def _with_rare_options(plan: Plan, compiler: QueryCompiler, options: Options) ->
         compiler.needs_marker = True
     options.choice("profile", ("false",), "false")
     options.choice("terminate_after", ("0",), "0")
+    # Reading an empty option accepts it. One that has a value stays unread, so the caller rejects it.
     for key in _IGNORED_IF_EMPTY:
         if not options.unread.get(key):
             options.get(key)

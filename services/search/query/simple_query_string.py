@@ -85,10 +85,12 @@ class _Syntax:
         self.flags = flags
         self.separators = "".join(characters for flag, characters in _SEPARATORS_BY_FLAG.items() if flag in flags)
         separators = re.escape(self.separators)
+        # Each of these three fragments is empty if its flag is disabled.
         backslash = r"\\" if "ESCAPE" in flags else ""
         escape_or = r"\\.?|" if "ESCAPE" in flags else ""
         tilde = "~" if "FUZZY" in flags else ""
         word_character = _any_except(separators + backslash + tilde)
+        # A word is any first character, followed by escapes and word characters.
         self.word = re.compile(f"(?:{escape_or}.)(?>{escape_or}{word_character})*+", re.DOTALL)
         self.phrase = re.compile(f'"((?>{escape_or}[^"{backslash}])*+)"', re.DOTALL)
         self.distance = re.compile(f"~({_any_except(separators)}*)", re.DOTALL)
@@ -212,16 +214,18 @@ class _Parser:
         if phrase is None:  # An unmatched quotation mark is ignored.
             return start + 1
         end = phrase.end()
-        if not phrase[1]:
+        quoted_text = phrase[1]
+        if not quoted_text:
             group.discard_operator()
             return end
         slop = 0
         distance = self._syntax.distance.match(text, end)
         # As in Lucene, a `~` at the very end of the text is a word of its own.
-        if distance and "NEAR" in self._syntax.flags and end + 1 < len(text):
+        has_text_after_tilde = end + 1 < len(text)
+        if distance and "NEAR" in self._syntax.flags and has_text_after_tilde:
             slop = min(_parse_distance(distance[1]), SLOP_MAX)
             end = distance.end()
-        group.add_clause(self._phrase(self._syntax.unescape(phrase[1]), slop))
+        group.add_clause(self._phrase(self._syntax.unescape(quoted_text), slop))
         return end
 
     def _read_word(self, group: _Group, text: str, start: int) -> int:

@@ -59,6 +59,7 @@ def compile_after(mapping: Mapping, sort: list[SortKey], values: list[Any]) -> l
 
 def missing_sort_value(key: SortKey) -> Any:
     """Returns the sort value that a response shows for a document without a value."""
+    # A missing value is the highest if it is last in ascending order, or first in descending order.
     is_highest = key.descending == key.missing_first
     if key.type in ("double", "geo_distance") or field_kinds.is_float(key.key):
         return "Infinity" if is_highest else "-Infinity"
@@ -125,7 +126,8 @@ def _value_field(mapping: Mapping, key: SortKey) -> Field:
         return _DOUBLE
     name = field_kinds.name_of(key.key)
     field = mapping.fields.get(name) or Field(name, key.type, key.key)
-    if field_kinds.is_integer(key.key) and (key.format or key.type != field.type):
+    overrides_mapping = key.format or key.type != field.type
+    if field_kinds.is_integer(key.key) and overrides_mapping:
         return Field(field.name, key.type, key.key, format=key.format or field.format)
     return field
 
@@ -189,7 +191,8 @@ def _sorted_field(mapping: Mapping, name: str, unmapped_type: str) -> Field:
 
 
 def _check_sortable(field: Field, name: str, mode: str) -> None:
-    if not (field.type == "text" and field.fielddata):
+    has_fielddata = field.type == "text" and field.fielddata
+    if not has_fielddata:
         check_doc_values(field)
     if field.type == "geo_point":
         raise SearchError(ILLEGAL_ARGUMENT, "can't sort on geo_point field without using specific sorting feature")
@@ -207,7 +210,9 @@ def _with_numeric_type(key: SortKey, field: Field, numeric_type: str) -> SortKey
             raise unsupported(subject)
         scale = 1
     elif numeric_type == "double":
-        scale = -1  # The divisor 1 sorts on columns, where integers also compare with a fractional `search_after`.
+        # A negative scale is a divisor. Dividing by 1 changes no value, but makes the shard sort on columns, where
+        # integers can be compared with a fractional `search_after`.
+        scale = -1
     else:
         scale = _DATE_SCALES.get((field.type, numeric_type), 1)
     return replace(key, type=numeric_type, scale=scale)
