@@ -67,7 +67,8 @@ def _shorten_intervals(tombstone_retention_s: float = collector.TOMBSTONE_RETENT
 async def _run(cluster: SimCluster, *clients: Callable[[Runtime], Coroutine[Any, Any, None]]) -> None:
     cluster.boot_all()
     async with liveness_deadline(cluster.world, RUN_S_MAX, "the clients do not finish"):
-        await asyncio.gather(*(host.boot(main) for host, main in zip(cluster.clients, clients, strict=True)))
+        tasks = [host.boot(main) for host, main in zip(cluster.clients, clients, strict=True)]
+        await asyncio.gather(*tasks)
     if cluster.broken:
         raise InvariantViolation("invariants", "; ".join(cluster.broken))
 
@@ -117,7 +118,8 @@ async def run_replica_recovery(world: World, histories: HistoryCollection) -> No
     victim, other = world.random.sample(cluster.members, 2)
 
     async def has_purged(sequence: int) -> bool:
-        return any(header.purged > sequence for header in cluster.services[other.name].feeder.headers().values())
+        headers = cluster.services[other.name].feeder.headers()
+        return any(header.purged > sequence for header in headers.values())
 
     async def has_local_index(key: bytes) -> bool:
         return not cluster.services[victim.name].feeder.lag(key)
@@ -136,13 +138,15 @@ async def run_replica_recovery(world: World, histories: HistoryCollection) -> No
         # The victim misses writes until the others have dropped them from their logs, so it needs a snapshot.
         (key,) = cluster.services[other.name].feeder.headers()
         group = FIRST_DOCUMENT_GROUP + group_of(key)
-        first_missed = cluster.services[victim.name].host.raft.groups[group].core.last_index + 1
+        victim_core = cluster.services[victim.name].host.raft.groups[group].core
+        first_missed = victim_core.last_index + 1
         victim.crash()
         others = [cluster.services[host.name] for host in cluster.members if host is not victim]
         while any(service.host.raft.groups[group].core.first_index <= first_missed for service in others):
             await client.write_all(DOCUMENTS, node=other.name)
         cluster.boot(victim)
-        await asyncio.gather(client.search_completely(victim.name), poll_until(partial(client.read, "h", victim.name)))
+        read_on_victim = partial(client.read, "h", victim.name)
+        await asyncio.gather(client.search_completely(victim.name), poll_until(read_on_victim))
 
         # The victim loses its index. The refreshed versions no longer exist, so the first batch of the rebuild
         # already passes the last refresh.
@@ -186,7 +190,8 @@ async def _write_while_catalogs_lag(cluster: SimCluster, old: SearchClient, new:
 
     with ExitStack() as stack:
         for service in cluster.services.values():
-            lagging = partial(read, service.catalog.read, await service.catalog.read(fresh=False))
+            stale_catalog = await service.catalog.read(fresh=False)
+            lagging = partial(read, service.catalog.read, stale_catalog)
             stack.enter_context(patch.object(service.catalog, "read", lagging))
         await old.write_all("aa")
         await new.create(shards=1)
@@ -206,7 +211,8 @@ async def _search_unavailable_shard(cluster: SimCluster, client: SearchClient) -
         host.disk.put_file(path, b"")
     await client.write_all(DOCUMENTS)
     shards = await poll_until(client.search)
-    if 1 not in [failure["shard"] for failure in shards.get("failures", [])]:
+    failed_shards = [failure["shard"] for failure in shards.get("failures", [])]
+    if 1 not in failed_shards:
         raise GuaranteeViolation(f"a search does not report the unavailable shard: {shards}")
     status, _ = await client.call("GET", "/_search?allow_partial_search_results=false&timeout=1s")
     if status == 200:
@@ -255,9 +261,12 @@ class MovingCluster(SimCluster):
             keys = [*service.feeder.headers()]
             if await collector.Collector(service.catalog, service.groups).unknown_shards(keys, fresh=False):
                 return False
-            directories = [f"{DIRECTORY}/{name}" for name in await host.disk.list(DIRECTORY)]
-            indexes = {directory for directory in directories if await host.disk.list(directory)}
-            if indexes != {LocalShard(key).directory for key in keys}:
+            nonempty_directories = set()
+            for name in await host.disk.list(DIRECTORY):
+                directory = f"{DIRECTORY}/{name}"
+                if await host.disk.list(directory):
+                    nonempty_directories.add(directory)
+            if nonempty_directories != {LocalShard(key).directory for key in keys}:
                 return False
         return True
 
