@@ -242,10 +242,12 @@ class DocumentStore:
         by_index_id: dict[int, tuple[Index, list[Operation]]] = {}
         for name, consecutive in groupby(run, attrgetter("index")):
             if name not in resolved:
-                if (len(resolved) + 1) % RESOLUTIONS_AT_ONCE == 0:
+                resolution_count = len(resolved) + 1
+                if resolution_count % RESOLUTIONS_AT_ONCE == 0:
                     await asyncio.sleep(0)
                 try:
-                    if catalog.single(name, caller, "write") is None and name in creatable:
+                    is_missing = catalog.single(name, caller, "write") is None
+                    if is_missing and name in creatable:
                         catalog = await self._catalog.create(name, {}, caller, if_missing=True)
                     resolved[name] = catalog.single(name, caller, "write") or index_not_found(name)
                 except ReplicaError as error:
@@ -273,6 +275,7 @@ class DocumentStore:
 
     def _admit_to_disk(self, operations: list[Operation]) -> list[Operation]:
         """Fails the operations for which the disks are too full, and returns the others."""
+        # Deletions have their own limit, so they are checked separately if other writes are rejected.
         try:
             self._catalog.require_free_space()
         except SearchError as error:
@@ -313,7 +316,9 @@ class DocumentStore:
             await self._keep_returned_sources(index, part)
             if _stop_if_replication_failed(part, operations):
                 return
-            if not is_last and not await self._still_exists(index, operations):
+            if is_last:
+                return
+            if not await self._still_exists(index, operations):
                 return
             part = []
 
@@ -350,7 +355,8 @@ class DocumentStore:
         for operation in pending:
             if operation.error is None:
                 by_shard.setdefault(operation.key, []).append(operation)
-        await asyncio.gather(*(self._write_shard(index, key, by_shard[key], request.refresh) for key in by_shard))
+        writes = [self._write_shard(index, key, batch, request.refresh) for key, batch in by_shard.items()]
+        await asyncio.gather(*writes)
         return index
 
     async def _write_shard(self, index: Index, key: bytes, operations: list[Operation], refresh: bool) -> None:
@@ -380,7 +386,8 @@ class DocumentStore:
 
     async def _write_batch(self, index: Index, key: bytes, batch: list[Operation], refresh: bool) -> None:
         """Proposes one command, and sets the results. Raises the error for the operations that have none yet."""
-        # Half of the delay remains for the commit, so the check after it usually needs no read.
+        # The index must be writable both before and after the commit. The first check allows only half of the delay,
+        # so the second usually needs no read of the catalog.
         writable_s = await self._catalog.require_writable(index, BLOCK_DELAY_S / 2)
         command = WriteDocuments(key, index.version, list(map(conditional_write, batch)), refresh)
         try:

@@ -59,7 +59,7 @@ class RecordReads:
             try:
                 await replica.read()
             except ReplicaError:
-                if self.local(key) is replica:
+                if self.local(key) is replica:  # The error is ignored if the replica is no longer the local one.
                     raise
         return replica if self.local(key) is replica else None
 
@@ -94,7 +94,7 @@ class DocumentReader:
 
     def __init__(self, reads: RecordReads) -> None:
         self._reads = reads
-        self._current: dict[int, Shard[Records] | None] = {}
+        self._replicas_past_barrier: dict[int, Shard[Records] | None] = {}
         """The local replica of each group whose read barrier the request has passed."""
         self._expected: dict[int, dict[_Address, None]] = {}
         """The announced documents of each group that have not been fetched, as an ordered set."""
@@ -116,34 +116,34 @@ class DocumentReader:
 
     async def read(self, key: bytes, document_id: str) -> Change | None:
         """Returns a document, or None if it does not exist. Raises ReplicaError."""
-        number = group_of(key)
+        group = group_of(key)
         replica = self._reads.local(key)
-        if replica is not None and self._current.get(number) is not replica:
+        if replica is not None and self._replicas_past_barrier.get(group) is not replica:
             replica = await self._reads.read_barrier(key)
-            self._current[number] = replica
+            self._replicas_past_barrier[group] = replica
         if replica is not None:
             return replica.state.document(key, document_id)
         if not _can_exist(document_id):
             return None
         address = (key, document_id)
-        if address not in self._fetched.get(number, ()):
-            await self._fetch(number, address)
-        return self._fetched[number][address]
+        if address not in self._fetched.get(group, ()):
+            await self._fetch(group, address)
+        return self._fetched[group][address]
 
-    async def _fetch(self, number: int, first: _Address) -> None:
+    async def _fetch(self, group: int, first: _Address) -> None:
         """Requests a document from another node, together with the next announced ones of its group."""
-        expected = self._expected.get(number, {})
+        expected = self._expected.get(group, {})
         expected.pop(first, None)
         addresses = [first, *islice(expected, DOCUMENTS_PER_MESSAGE_MAX - 1)]
         documents = await self._reads.groups.query(ReadDocuments(addresses))
-        self._fetched[number] = dict(zip(addresses, documents, strict=False))  # The response can end early.
-        for address in self._fetched[number]:
+        self._fetched[group] = dict(zip(addresses, documents, strict=False))  # The response can end early.
+        for address in self._fetched[group]:
             expected.pop(address, None)
 
     async def is_refreshed(self, key: bytes, document: Change) -> bool:
         """Returns whether an explicit refresh has followed the write of a document. Raises ReplicaError."""
         replica = self._reads.local(key)
-        if replica is not None and self._current.get(group_of(key)) is replica:
+        if replica is not None and self._replicas_past_barrier.get(group_of(key)) is replica:
             return document.sequence <= replica.state.header(key).refreshed
         if key not in self._refreshed:
             headers = await self._reads.headers([key])

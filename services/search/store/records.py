@@ -88,6 +88,7 @@ _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_change = msgspec.msgpack.Decoder(Change).decode
 _pack_sequence = struct.Struct(">Q").pack
 _ABSENT = Version(FORMAT, 0, 0, 0)
+"""The version of a document that has no record. Sequence numbers start at 1."""
 
 
 def shard_key(index_id: int, number: int) -> bytes:
@@ -187,11 +188,13 @@ class ReadDocuments(Query[Records, list[Change | None]], tag="ReadDocuments"):
 
 def has_conflict(write: Write, current: Version) -> bool:
     """Returns whether the current version of a document violates a condition of the write."""
-    if write.must_create and current.size_bytes:
+    exists = current.size_bytes != 0
+    if write.must_create and exists:
         return True
     if write.if_sequence is not None:
-        return not current.size_bytes or current.sequence != write.if_sequence
-    if write.external_version is None or not current.sequence:
+        return not exists or current.sequence != write.if_sequence
+    has_record = current.sequence != 0  # A deleted document keeps its version until its tombstone is purged.
+    if write.external_version is None or not has_record:
         return False
     if write.allows_equal_version:
         return write.external_version < current.version
@@ -238,7 +241,7 @@ class WriteDocuments(Command[Records, list[Outcome]], tag="WriteDocuments"):
             new = Version(FORMAT, version, sequence, size)
             written[write.id] = new
 
-            if old.sequence:
+            if old.sequence:  # The document has an earlier change, which this one replaces.
                 state.delete(change_prefix + _pack_sequence(old.sequence))
                 if old.size_bytes:
                     header.documents -= 1
@@ -261,7 +264,7 @@ class WriteDocuments(Command[Records, list[Outcome]], tag="WriteDocuments"):
             header.mapping_version = max(header.mapping_version, self.mapping_version)
         if self.refresh:
             header.refreshed = header.sequence
-        if header.sequence:
+        if header.sequence:  # A shard that was never written has no header.
             state.put(b"h" + self.key, _encode(header))
         return outcomes
 
