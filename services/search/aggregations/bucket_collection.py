@@ -1,7 +1,7 @@
 """Collects a tree of aggregations from the columns of one shard.
 
 Each aggregation is visited once. It receives the documents of all buckets of its parent as a `Selection`, and returns
-a partial result for each of those buckets.
+a partial result for each of those buckets. The parent's bucket to which a document or a bucket belongs is its owner.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -165,7 +165,8 @@ class ColumnCollector:
             ordered_keys, after_code = ordered_for_composite(source, source_keys, len(selection.rows))
             parts.append(ordered_keys)
             after_codes.append(after_code)
-        keys = self._combined(parts, selection.rows, after_codes if aggregation.options["has_after"] else None)
+        after = after_codes if aggregation.options["has_after"] else None
+        keys = self._combined(parts, selection.rows, after)
         groups = Groups.of(selection, keys)
         groups = groups.take(first_of_each(groups.owners, [], aggregation.options["size"]))
         return self._partials(aggregation, selection, groups, keys.decode)
@@ -181,9 +182,11 @@ class ColumnCollector:
         return keys.take(is_accepted[keys.codes])
 
     def _combined(self, parts: list[Keys], rows: Array, after: list[float] | None = None) -> Keys:
+        """Returns the keys that combine one key of each source. `check_entries` describes `stored`."""
         stored = self._snapshot.row_count
-        if len(rows) <= stored:  # Otherwise, the parents have multiplied the values.
-            stored = max(stored, *(len(part.codes) for part in parts))
+        if len(rows) <= stored:  # Otherwise, parent buckets repeat rows, whose values must not raise the limit.
+            value_counts = [len(part.codes) for part in parts]
+            stored = max(stored, *value_counts)
         return combined_keys(parts, stored, after)
 
     def _with_background(self, aggregation: Aggregation, selection: Selection, rows: Array) -> tuple[Keys, Array]:
@@ -194,7 +197,10 @@ class ColumnCollector:
         return keys.take(is_selected), background_counts
 
     def _terms(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
-        """Returns the first terms. `count` is that of all other terms, and the only value is the error of a count."""
+        """Returns each owner's top terms.
+
+        In each result, `count` is the document count of the omitted terms, and `values` has the error bound of a count.
+        """
         options = aggregation.options
         order = options["order"] or [("_key", False)]  # Older nodes can send no order.
         if options["min_doc_count"] == 0:
@@ -225,12 +231,13 @@ class ColumnCollector:
         keys_per_owner = np.bincount(selection.owners[keys.positions])
         wanted = aggregation.options["shard_size"] + int(keys_per_owner.max(initial=0))
         keys_descend = next((descending for path, descending in order if path == "_key"), False)
-        return keys, codes[-wanted:] if keys_descend else codes[:wanted]
+        empty_codes = codes[-wanted:] if keys_descend else codes[:wanted]
+        return keys, empty_codes
 
     def _prune_terms(
         self, aggregation: Aggregation, selection: Selection, groups: Groups, order: kinds.Order
     ) -> tuple[Groups, Array]:
-        """Returns each owner's first `shard_size` terms, and the highest count that one of its others can have."""
+        """Returns each owner's first `shard_size` terms, and the highest count that an omitted term can have."""
         limit = aggregation.options["shard_size"]
         errors = np.zeros(selection.size, np.int64)
         is_pruned = np.bincount(groups.owners, minlength=selection.size) > limit
@@ -238,7 +245,8 @@ class ColumnCollector:
         is_by_key = first_path == "_key"
         is_most_frequent_first = first_path == "_count" and first_descends
         depends_on_other_shards = not is_by_key and not is_most_frequent_first
-        if not is_pruned.any() or (depends_on_other_shards and len(groups.codes) <= UNPRUNED_TERMS_MAX):
+        returns_all_terms = depends_on_other_shards and len(groups.codes) <= UNPRUNED_TERMS_MAX
+        if returns_all_terms or not is_pruned.any():
             return groups, errors
         criteria = []
         for path, descending in order:
@@ -246,7 +254,8 @@ class ColumnCollector:
             criteria.append(-values if descending else values)
         groups = groups.take(first_of_each(groups.owners, criteria, limit))
         if is_most_frequent_first:
-            last_buckets = np.searchsorted(groups.owners, np.flatnonzero(is_pruned), "right") - 1
+            pruned_owners = np.flatnonzero(is_pruned)
+            last_buckets = np.searchsorted(groups.owners, pruned_owners, "right") - 1
             errors[is_pruned] = groups.counts[last_buckets]
         elif depends_on_other_shards:
             errors[is_pruned] = kinds.UNKNOWN_ERROR
@@ -300,7 +309,8 @@ class ColumnCollector:
         owners = selection.owners[positions]
         dates = values.astype(np.float64)
         earliest, latest = extremes(owners, dates, selection.size)
-        levels = np.array([auto_level(options, span) for span in (latest - earliest).tolist()])
+        spans = (latest - earliest).tolist()
+        levels = np.array([auto_level(options, span) for span in spans])
         starts = np.zeros(len(dates), np.int64)
         for level in set(levels.tolist()):
             has_level = levels[owners] == level
@@ -313,10 +323,14 @@ class ColumnCollector:
 
 
 def _next_batch(selection: Selection, buckets: Iterator[Array], first_code: int, has_members: bool) -> Groups | None:
-    """Returns the next listed buckets for all owners, ordered by code, or None after the last."""
+    """Returns the next listed buckets for all owners, ordered by code, or None after the last.
+
+    `buckets` yields the entries of each listed bucket. Without `has_members`, the result has only their counts.
+    """
     counts: list[Array] = []
-    positions = [np.zeros(0, np.int64)]
-    numbers = [np.zeros(0, np.int64)]
+    # `np.concatenate` requires at least one array.
+    member_entries = [np.zeros(0, np.int64)]
+    member_buckets = [np.zeros(0, np.int64)]
     member_count = 0
     for offset, entries in enumerate(buckets):
         examined_buckets = (first_code + offset + 1) * selection.size
@@ -325,16 +339,17 @@ def _next_batch(selection: Selection, buckets: Iterator[Array], first_code: int,
         owners = selection.owners[entries]
         counts.append(np.bincount(owners, minlength=selection.size))
         if has_members:
-            positions.append(entries)
-            numbers.append(offset * selection.size + owners)
+            member_entries.append(entries)
+            member_buckets.append(offset * selection.size + owners)
             member_count += len(entries)
         if member_count >= LISTED_BATCH_ENTRIES:
             break
     if not counts:
         return None
-    offsets, owners = np.divmod(np.arange(len(counts) * selection.size), selection.size)
+    bucket_count = len(counts) * selection.size
+    offsets, owners = np.divmod(np.arange(bucket_count), selection.size)
     codes = first_code + offsets
-    return Groups(owners, codes, np.concatenate(counts), np.concatenate(positions), np.concatenate(numbers))
+    return Groups(owners, codes, np.concatenate(counts), np.concatenate(member_entries), np.concatenate(member_buckets))
 
 
 def _text_bytes(aggregation: Aggregation, keys: list[Any]) -> int:

@@ -24,6 +24,12 @@ LOWEST = 1
 HIGHEST = 2
 SQUARES = 3
 """The positions in the values of statistics."""
+_PRODUCT_SUM = 0
+_WEIGHT_SUM = 1
+"""The positions in the values of `weighted_avg`."""
+_LATITUDE_SUM = 0
+_LONGITUDE_SUM = 1
+"""The positions in the values of `geo_centroid`."""
 _VALUE = itemgetter(0)
 _FREQUENCY = itemgetter(1)
 
@@ -36,8 +42,8 @@ def reduce_metric(aggregation: Aggregation, partials: list[Partial]) -> dict[str
         case "cardinality":
             return {"value": _cardinality(partials)}
         case "weighted_avg":
-            total = _total(partials, 0)
-            weight = _total(partials, 1)
+            total = _total(partials, _PRODUCT_SUM)
+            weight = _total(partials, _WEIGHT_SUM)
             return with_texts(aggregation, {"value": total / weight if weight else None})
         case "geo_bounds":
             return _geo_bounds(aggregation, partials)
@@ -173,8 +179,8 @@ def _geo_centroid(partials: list[Partial]) -> dict[str, Any]:
     count = sum(partial.count for partial in partials)
     if not count:
         return {"count": 0}
-    latitude = _total(partials, 0) / count
-    longitude = _total(partials, 1) / count
+    latitude = _total(partials, _LATITUDE_SUM) / count
+    longitude = _total(partials, _LONGITUDE_SUM) / count
     return {"location": {"lat": latitude, "lon": longitude}, "count": count}
 
 

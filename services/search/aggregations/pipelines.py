@@ -97,7 +97,10 @@ class Pipelines:
             return percentiles_result(aggregation, [_nearest_rank(values, percent) for percent in options["percents"]])
         summary = []
         if values:
-            summary = [sum(values), values[0], values[-1], sum(map(mul, values, values))]
+            lowest = values[0]
+            highest = values[-1]
+            sum_of_squares = sum(map(mul, values, values))
+            summary = [sum(values), lowest, highest, sum_of_squares]
         result = statistics(aggregation, [Partial(len(values), summary)])
         if aggregation.kind in ("min_bucket", "max_bucket"):
             result["keys"] = [key for key, value in inputs if value is not None and value == result["value"]]
@@ -111,7 +114,8 @@ class Pipelines:
             values = [self._sort_value(bucket, path, options["gaps"]) for path in paths]
             if None not in values:
                 rows.append((values, bucket))
-        sort_items(rows, [SortKey("", "", descending) for descending in options["descending"]], itemgetter(0))
+        sort_keys = [SortKey("", "", descending) for descending in options["descending"]]
+        sort_items(rows, sort_keys, itemgetter(0))
         start = options["start"]
         return [bucket for _, bucket in rows[start : start + options["size"]]]
 
@@ -156,7 +160,8 @@ def _keyed_buckets(result: dict[str, Any]) -> list[tuple[str, Bucket]]:
 def _nearest_rank(ascending: list[float], percent: float) -> float | None:
     if not ascending:
         return None
-    return ascending[math.floor(percent / 100 * (len(ascending) - 1) + 0.5)]
+    exact_rank = percent / 100 * (len(ascending) - 1)
+    return ascending[math.floor(exact_rank + 0.5)]  # Unlike `round`, this rounds every half up.
 
 
 def _cumulative_sums(inputs: list[float | None]) -> _Results:

@@ -25,8 +25,10 @@ from services.search.result_size import ITEM_BYTES, ResultSize
 
 AGGREGATIONS_BYTES_MAX = 100 << 20
 """The maximum size of the reduced aggregations, without their hits and terms, which the shards have counted."""
+_SINGLE_BUCKET_KEY = 0
+"""The key under which a shard returns the bucket of a single-bucket aggregation."""
 _FORMATTED_VALUES = {"stats": 4, "extended_stats": 20}
-"""The numbers in the result of each kind that has several."""
+"""The number of values in the result of each kind that has several."""
 _Groups = dict[Any, list[Partial]]
 """The buckets of all shards by key."""
 _Row = tuple[Bucket, list[Partial]]
@@ -52,7 +54,8 @@ def prefer_mapped(first: list[Aggregation], second: list[Aggregation]) -> list[A
     for one, other in zip(first, second, strict=True):
         children = prefer_mapped(one.children, other.children)
         sources = prefer_mapped(one.sources, other.sources)
-        combined.append(replace(max(one, other, key=preference), children=children, sources=sources))
+        preferred = max(one, other, key=preference)
+        combined.append(replace(preferred, children=children, sources=sources))
     return combined
 
 
@@ -80,7 +83,8 @@ class Reducer:
         for aggregation, paths in level.pipelines:
             if aggregation.kind in kinds.SIBLING_PIPELINES:
                 result = self._pipelines.sibling(aggregation, paths[0], results)
-                self._size.add(sum(map(len, result.get("keys", ()))))
+                bucket_keys = result.get("keys", ())
+                self._size.add(sum(map(len, bucket_keys)))
                 results[self._name(aggregation)] = _with_meta(aggregation, result)
         return results
 
@@ -91,8 +95,10 @@ class Reducer:
         for position, aggregation in enumerate(aggregations):
             if aggregation.kind not in kinds.PIPELINES:
                 collected.append((position, self._name(aggregation), aggregation))
-        pipelines = evaluation_order(aggregations) if len(collected) < len(aggregations) else []
-        level = _Level(sum(map(_result_bytes, aggregations)), collected, pipelines)
+        has_pipelines = len(collected) < len(aggregations)
+        pipelines = evaluation_order(aggregations) if has_pipelines else []
+        result_bytes = sum(map(_result_bytes, aggregations))
+        level = _Level(result_bytes, collected, pipelines)
         self._levels[id(aggregations)] = level
         return level
 
@@ -160,7 +166,7 @@ class Reducer:
                 return self._adjacency_matrix(aggregation, groups)
             case "range" | "date_range" | "ip_range" | "geo_distance":
                 return self._ranges(aggregation, groups)
-        return self._single_bucket(aggregation, groups.get(0, []))
+        return self._single_bucket(aggregation, groups.get(_SINGLE_BUCKET_KEY, []))
 
     def _single_bucket(self, aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
         result = self.reduce(aggregation.children, [partial.children for partial in partials])
@@ -201,7 +207,9 @@ class Reducer:
         groups = _at_least(groups, options["min_doc_count"])  # As in OpenSearch, rarer terms are not "other" terms.
         ordered = _ordered_keys(aggregation, groups, options["order"])
         keys = ordered[: options["size"]]
-        other_count = _count(partials) + sum([_count(groups[key]) for key in ordered[options["size"] :]])
+        omitted_keys = ordered[options["size"] :]
+        omitted_by_shards = _count(partials)
+        other_count = omitted_by_shards + sum([_count(groups[key]) for key in omitted_keys])
         rows = [(key_fields(aggregation, key), groups[key]) for key in keys]
 
         # A shard's error is the highest count of a term that it has omitted. The terms of a single shard are exact.
@@ -209,10 +217,13 @@ class Reducer:
         errors = [shard.values[0] for shard in shards]
         is_unknown = kinds.UNKNOWN_ERROR in errors
         if "shows_errors" in options:
-            returned = [_grouped([shard]) for shard in shards]
+            terms_by_shard = [_grouped([shard]) for shard in shards]
             for key, (bucket, _) in zip(keys, rows, strict=True):
-                omitted = sum(error for error, terms in zip(errors, returned, strict=True) if key not in terms)
-                bucket["doc_count_error_upper_bound"] = kinds.UNKNOWN_ERROR if is_unknown else omitted
+                term_error = 0
+                for shard_error, shard_terms in zip(errors, terms_by_shard, strict=True):
+                    if key not in shard_terms:
+                        term_error += shard_error
+                bucket["doc_count_error_upper_bound"] = kinds.UNKNOWN_ERROR if is_unknown else term_error
         return {
             "doc_count_error_upper_bound": kinds.UNKNOWN_ERROR if is_unknown else sum(errors),
             "sum_other_doc_count": other_count,
@@ -223,9 +234,10 @@ class Reducer:
         """Does the work of `_terms` for the most common request, at a fraction of its cost."""
         ranked = sorted([(-bucket.count, key) for key, bucket in partial.buckets])
         self._count_buckets(min(size, len(ranked)))
+        omitted_count = sum([-negated_count for negated_count, _ in ranked[size:]])
         return {
             "doc_count_error_upper_bound": 0,
-            "sum_other_doc_count": partial.count + sum([-negated_count for negated_count, _ in ranked[size:]]),
+            "sum_other_doc_count": partial.count + omitted_count,
             "buckets": [{"key": key, "doc_count": -negated_count} for negated_count, key in ranked[:size]],
         }
 
@@ -260,7 +272,8 @@ class Reducer:
     def _histogram(self, aggregation: Aggregation, groups: _Groups) -> dict[str, Any]:
         options = aggregation.options
         if options["min_doc_count"] == 0:
-            groups = {key: [] for key in self._all_histogram_keys(aggregation, groups)} | groups
+            empty_groups: _Groups = {key: [] for key in self._all_histogram_keys(aggregation, groups)}
+            groups = empty_groups | groups
         groups = _at_least(groups, options["min_doc_count"])
         keys = _ordered_keys(aggregation, groups, options["order"])
         buckets = self._buckets_for_keys(aggregation, keys, groups)
@@ -292,9 +305,11 @@ class Reducer:
         """Merges the shards' buckets into those of the first unit and multiple that give few enough buckets."""
         options = aggregation.options
         shard_levels = [partial.values[0] for partial in partials]
-        level, starts = _auto_units(options, groups, max([options["level"], *shard_levels]))
+        first_level = max([options["level"], *shard_levels])
+        level, starts = _auto_units(options, groups, first_level)
         unit, multiples = AUTO_LEVELS[level]
-        multiple = next((size for size in multiples if len(starts) <= size * options["buckets"]), 1)
+        sufficient_multiples = (size for size in multiples if len(starts) <= size * options["buckets"])
+        multiple = next(sufficient_multiples, 1)
         keys = starts[::multiple]
         merged: _Groups = {key: [] for key in keys}
         for start, buckets in groups.items():
@@ -330,7 +345,8 @@ def _grouped(partials: list[Partial]) -> _Groups:
     groups: _Groups = {}
     for partial in partials:
         for key, bucket in partial.buckets:
-            groups.setdefault(tuple(key) if type(key) is list else key, []).append(bucket)
+            hashable_key = tuple(key) if type(key) is list else key
+            groups.setdefault(hashable_key, []).append(bucket)
     return groups
 
 
@@ -362,7 +378,8 @@ def _result_bytes(aggregation: Aggregation) -> int:
     """Returns the size of one result without its buckets. It repeats the names and options of the request."""
     options = aggregation.options
     filter_names = [name for name, _ in aggregation.filters]
-    size = ITEM_BYTES + len(encode([aggregation.name, aggregation.meta, options.get("ranges"), filter_names]))
+    repeated_parts = [aggregation.name, aggregation.meta, options.get("ranges"), filter_names]
+    size = ITEM_BYTES + len(encode(repeated_parts))
     if aggregation.kind not in kinds.METRICS and aggregation.kind not in kinds.PIPELINES:
         return size
     kind = aggregation.kind.removesuffix("_bucket")
@@ -423,7 +440,7 @@ def _order_value(parent: Aggregation, path: Path, buckets: list[Partial]) -> Any
         partials = [bucket.children[position] for bucket in buckets if bucket.children]
         if step.kind in kinds.METRICS:
             return _metric_order_value(step, path.metric, partials)
-        buckets = _grouped(partials).get(0, [])  # The step has a single bucket.
+        buckets = _grouped(partials).get(_SINGLE_BUCKET_KEY, [])
         parent = step
     return _count(buckets)
 

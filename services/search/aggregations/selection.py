@@ -21,9 +21,10 @@ class TooManyEntriesError(SearchError):
 
 
 def check_entries(count: float, stored: int) -> None:
-    """Raises SearchError if there would be too many entries for `stored` rows or values.
+    """Raises TooManyEntriesError if `count` entries exceed the memory limit.
 
-    That number must not count the entries of a parent, or else each level of aggregations would raise the limit.
+    `stored` is the number of rows or values that the shard itself holds, with which the limit grows. It must not count
+    the entries of a parent, or else each level of aggregations would raise the limit. Pass 0 for the base limit.
     """
     limit = memory.items_max(ENTRY_BYTES, stored)
     if count > limit:
@@ -60,7 +61,7 @@ class Keys(NamedTuple):
     """The keys of the entries of a selection. A key is a code below `size`, and codes are in the order of the keys."""
 
     positions: Array
-    """The entry that has each code, ascending. An entry has a code only once."""
+    """For each item of `codes`, the index of its entry in the selection, ascending. An entry has a code only once."""
     codes: Array
     size: int
     decode: Callable[[Array], list[Any]]
@@ -86,9 +87,9 @@ class Groups(NamedTuple):
     codes: Array
     counts: Array
     positions: Array
-    """The entry of each member."""
+    """For each member, the index of its entry in the parent's selection."""
     numbers: Array
-    """The bucket of each member."""
+    """For each member, the index of its bucket in `owners`, `codes` and `counts`."""
 
     @classmethod
     def of(cls, selection: Selection, keys: Keys, empty: Array | None = None) -> "Groups":
@@ -99,23 +100,28 @@ class Groups(NamedTuple):
         if selection.size != 1:
             pairs = selection.owners[keys.positions] * radix + keys.codes
         if empty is not None:
-            check_entries(selection.size * len(empty), 0)
-            empty_pairs = np.add.outer(np.arange(selection.size) * radix, empty)
+            check_entries(selection.size * len(empty), stored=0)
+            owner_offsets = np.arange(selection.size) * radix
+            empty_pairs = np.add.outer(owner_offsets, empty)
             pairs = np.concatenate([pairs, empty_pairs.ravel()])
-        distinct, numbers = enumerate_values(pairs)
-        numbers = numbers[: len(keys.codes)]
-        owners, codes = np.divmod(distinct, radix)
-        counts = np.bincount(numbers, minlength=len(distinct))
-        return cls(owners, codes, counts, keys.positions, numbers)
+        distinct_pairs, bucket_of_pair = enumerate_values(pairs)
+        bucket_of_member = bucket_of_pair[: len(keys.codes)]  # The pairs for `empty` are not members.
+        owners, codes = np.divmod(distinct_pairs, radix)
+        counts = np.bincount(bucket_of_member, minlength=len(distinct_pairs))
+        return cls(owners, codes, counts, keys.positions, bucket_of_member)
 
     def take(self, buckets: Array) -> "Groups":
-        """Returns the buckets with the given numbers, which must be ordered by owner."""
-        new_numbers = np.full(len(self.codes), -1)
-        new_numbers[buckets] = np.arange(len(buckets))
-        numbers = new_numbers[self.numbers]
-        members = np.flatnonzero(numbers >= 0)
+        """Returns the buckets with the given indexes, which must be ordered by owner."""
+        new_index_of_bucket = np.full(len(self.codes), -1)  # -1 marks a bucket that is dropped.
+        new_index_of_bucket[buckets] = np.arange(len(buckets))
+        bucket_of_member = new_index_of_bucket[self.numbers]
+        remaining_members = np.flatnonzero(bucket_of_member >= 0)
         return Groups(
-            self.owners[buckets], self.codes[buckets], self.counts[buckets], self.positions[members], numbers[members]
+            self.owners[buckets],
+            self.codes[buckets],
+            self.counts[buckets],
+            self.positions[remaining_members],
+            bucket_of_member[remaining_members],
         )
 
     def at_least(self, count: int) -> "Groups":
@@ -142,9 +148,12 @@ def enumerate_values(values: Array) -> tuple[Array, Array]:
 
 def first_of_each(owners: Array, criteria: list[Array], limit: int) -> Array:
     """Returns the positions of each owner's first `limit` items by ascending criteria, ordered by owner."""
-    order = np.lexsort((*reversed(criteria), owners))
-    counts = np.bincount(owners)
-    return order[expand_ranges(offsets_of(counts)[:-1], np.minimum(counts, limit))]
+    order = np.lexsort((*reversed(criteria), owners))  # The last key of `lexsort` takes precedence.
+    item_counts = np.bincount(owners)
+    owner_starts = offsets_of(item_counts)[:-1]
+    selected_counts = np.minimum(item_counts, limit)
+    selected_ranks = expand_ranges(owner_starts, selected_counts)
+    return order[selected_ranks]
 
 
 def split(items: list[Any], owners: Array, size: int) -> list[list[Any]]:
@@ -154,13 +163,27 @@ def split(items: list[Any], owners: Array, size: int) -> list[list[Any]]:
 
 
 def join(left: Array, right: Array, stored: int) -> tuple[Array, Array]:
-    """Returns the positions of all pairs of equal values, in the order of `left`. `right` must ascend."""
+    """Returns the indexes in `left` and in `right` of all pairs of equal values, in the order of `left`.
+
+    `right` must ascend. `stored` is passed to `check_entries`.
+    """
     if not len(right):
-        return right, right
-    starts = np.minimum(np.searchsorted(right, left), len(right) - 1)
-    # The end of each run of equal values. A second search would take several times longer.
-    run_ends = np.append(np.flatnonzero(right[1:] != right[:-1]) + 1, len(right))
-    ends = np.repeat(run_ends, np.diff(run_ends, prepend=0))
-    counts = np.where(right[starts] == left, ends[starts] - starts, 0)
-    check_entries(counts.sum(), stored)
-    return np.repeat(np.arange(len(left)), counts), expand_ranges(starts, counts)
+        no_indexes = right
+        return no_indexes, no_indexes
+
+    # Find the end of the run of equal values for each item of `right`. A second search would take several times longer.
+    value_changes = np.flatnonzero(right[1:] != right[:-1]) + 1
+    run_ends = np.append(value_changes, len(right))
+    run_lengths = np.diff(run_ends, prepend=0)
+    run_end_by_item = np.repeat(run_ends, run_lengths)
+
+    # Find the run for each item of `left`. A value above all of `right` would get an index past the end.
+    match_starts = np.searchsorted(right, left)
+    match_starts = np.minimum(match_starts, len(right) - 1)
+    has_match = right[match_starts] == left
+    match_counts = np.where(has_match, run_end_by_item[match_starts] - match_starts, 0)
+    check_entries(match_counts.sum(), stored)
+
+    left_indexes = np.repeat(np.arange(len(left)), match_counts)
+    right_indexes = expand_ranges(match_starts, match_counts)
+    return left_indexes, right_indexes

@@ -31,7 +31,8 @@ def _hash_strings(terms: list[str]) -> Array:
     lengths = np.array([len(term) for term in encoded], np.int64)
     word_counts = (lengths + 3) // 4
     padded = b"".join([term + bytes(-len(term) % 4) for term in encoded])
-    words = _rotated(np.frombuffer(padded, "<u4") * np.uint32(0xCC9E2D51), 15) * np.uint32(0x1B873593)
+    words: Array = np.frombuffer(padded, "<u4") * np.uint32(0xCC9E2D51)
+    words = _rotated(words, 15) * np.uint32(0x1B873593)
     first_words = np.cumsum(word_counts) - word_counts
 
     # Each round mixes the next 32-bit word into the hash of every term that has one.
@@ -39,12 +40,14 @@ def _hash_strings(terms: list[str]) -> Array:
     unfinished = np.flatnonzero(word_counts)
     rounds = 0
     while len(unfinished):
-        mixed = hashes[unfinished] ^ words[first_words[unfinished] + rounds]
+        next_words = words[first_words[unfinished] + rounds]
+        mixed = hashes[unfinished] ^ next_words
         rounds += 1
         is_whole_word = lengths[unfinished] >= 4 * rounds
         hashes[unfinished] = np.where(is_whole_word, _rotated(mixed, 13) * 5 + 0xE6546B64, mixed)
         unfinished = unfinished[word_counts[unfinished] > rounds]
 
+    # This is the finalization step of MurmurHash3.
     hashes ^= lengths.astype(np.uint32)
     hashes = (hashes ^ (hashes >> 16)) * np.uint32(0x85EBCA6B)
     hashes = (hashes ^ (hashes >> 13)) * np.uint32(0xC2B2AE35)
@@ -81,7 +84,8 @@ def _matching_lines(pattern: str, lines: bytes) -> Array:
     options.log_errors = False
     options.never_capture = True
     options.never_nl = True  # Only `\C` then matches a line feed.
-    compiled = re2.compile(rf"(?m)^(?:(?:{pattern})$\C)+".encode(), options)
+    run_of_matching_lines = rf"(?m)^(?:(?:{pattern})$\C)+"
+    compiled = re2.compile(run_of_matching_lines.encode(), options)
     re2.purge()
     run_edges: list[int] = []
     for start, end in until_deadline(_windows(lines)):
@@ -114,7 +118,10 @@ def _matching(text: str, terms: list[str]) -> Array:
 
 
 def _are_listed(terms: list[Any], listed: list[Any]) -> Array:
-    """Returns whether each term is in a list. Numbers are sorted, because chosen ones can make a set quadratic."""
+    """Returns whether each term is in a list.
+
+    Numbers use a binary search, because a client can choose numbers whose hashes collide, which makes a set quadratic.
+    """
     if type(terms[0]) is str:
         strings = {value for value in listed if type(value) is str}
         return np.fromiter(map(strings.__contains__, terms), bool, len(terms))

@@ -21,7 +21,11 @@ _SAFE_MAGNITUDE = 2**62
 
 
 class Values(NamedTuple):
-    """Values with the ascending positions of their rows. Those of a row ascend. A string is a position in `terms`."""
+    """The values of a field in some rows.
+
+    `positions` has the index of each value's row. Both the positions and the values within one row ascend.
+    For a string field, each value is an index into `terms`.
+    """
 
     positions: Array
     values: Array
@@ -48,12 +52,15 @@ def read_values(snapshot: Snapshot, aggregation: Aggregation, rows: Array) -> Va
 
 def _read_column(snapshot: Snapshot, key: str, rows: Array) -> Column:
     """Reads each row once, and checks the number of values before it copies them for the rows that repeat."""
-    if np.all(rows[1:] > rows[:-1]):
+    are_distinct_and_sorted = np.all(rows[1:] > rows[:-1])
+    if are_distinct_and_sorted:
         return snapshot.column(key, rows)
     distinct, positions = enumerate_values(rows)
     column = snapshot.column(key, distinct)
     if column.is_multi_valued:
-        check_entries(column.counts[positions].sum(), max(snapshot.row_count, len(column.values)))
+        copied_count = column.counts[positions].sum()
+        stored_count = max(snapshot.row_count, len(column.values))
+        check_entries(copied_count, stored_count)
     return column.take(positions)
 
 
@@ -66,6 +73,7 @@ def _with_missing(field_values: Values, column: Column, missing: Any) -> Values:
     if terms is not None:
         ordinal = bisect_left(terms, missing)
         if ordinal == len(terms) or terms[ordinal] != missing:
+            # Inserting the new term shifts the ordinals of all later terms.
             terms = [*terms[:ordinal], missing, *terms[ordinal:]]
             values = np.where(values >= ordinal, values + 1, values)
         missing = ordinal
@@ -161,7 +169,9 @@ def _range_histogram(snapshot: Snapshot, aggregation: Aggregation, rows: Array) 
     if not len(positions):
         return Values(positions, positions)
     intervals = Intervals(aggregation.options)
-    edges = intervals.edges(intervals.key(lowers.min().item()), uppers.max().item(), BUCKETS_MAX)
+    first_key = intervals.key(lowers.min().item())
+    highest_value = uppers.max().item()
+    edges = intervals.edges(first_key, highest_value, BUCKETS_MAX)
     if edges is None:
         raise too_many_buckets()
     first_buckets = np.searchsorted(edges, _rounded(aggregation, lowers))
@@ -169,7 +179,9 @@ def _range_histogram(snapshot: Snapshot, aggregation: Aggregation, rows: Array) 
     counts = last_buckets - first_buckets + 1
     check_entries(counts.sum(), snapshot.row_count)
     # A pair of a position and a bucket is one integer. Several ranges of a document can overlap the same bucket.
-    pairs = np.unique(np.repeat(positions, counts) * len(edges) + expand_ranges(first_buckets, counts))
+    range_positions = np.repeat(positions, counts)
+    range_buckets = expand_ranges(first_buckets, counts)
+    pairs = np.unique(range_positions * len(edges) + range_buckets)
     positions, buckets = np.divmod(pairs, len(edges))
     return Values(positions, np.array(edges)[buckets])
 
@@ -213,12 +225,15 @@ def _tile_codes(latitudes: Array, longitudes: Array, zoom: int) -> Array:
     """Returns the tile of each point in the Web Mercator projection."""
     tiles = 2**zoom
 
-    def tile_numbers(shares: Array) -> Array:
-        return np.asarray(np.clip(np.floor(shares * tiles), 0, tiles - 1), np.int64)
+    def tile_numbers(fractions: Array) -> Array:
+        """Converts fractions of the map's width or height to tile numbers."""
+        numbers = np.floor(fractions * tiles)
+        return np.asarray(np.clip(numbers, 0, tiles - 1), np.int64)
 
     sines = np.sin(np.radians(latitudes))
     columns = tile_numbers((longitudes + 180) / 360)
-    rows = tile_numbers(0.5 - np.log((1 + sines) / (1 - sines)) / (4 * math.pi))
+    above_equator = np.log((1 + sines) / (1 - sines)) / (4 * math.pi)
+    rows = tile_numbers(0.5 - above_equator)
     return (columns << TILE_BITS) | rows
 
 
@@ -230,5 +245,6 @@ def _geohash_codes(points: Array, precision: int) -> Array:
     for bit in range(GEOHASH_DIGIT_BITS * precision):
         coordinates = latitudes if bit % 2 else longitudes
         shift = 31 - bit // 2
-        codes = (codes << 1) | ((coordinates >> shift) & 1)
+        next_bits = (coordinates >> shift) & 1
+        codes = (codes << 1) | next_bits
     return codes
