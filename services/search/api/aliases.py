@@ -50,8 +50,10 @@ class AliasApi:
         entries = split_patterns(index)
         expansion = call.expansion(_RESOLVE)
         # An alias lists all its indexes, whatever their states and the exclusions are.
-        inclusions = entries[:1] + [entry for entry in entries[1:] if not entry.startswith("-")]
-        in_any_state = expansion._replace(states=("open", "closed") if expansion.states else ())
+        inclusions = entries[:1]  # The first entry is never an exclusion.
+        inclusions += [entry for entry in entries[1:] if not entry.startswith("-")]
+        states = ("open", "closed") if expansion.states else ()
+        in_any_state = expansion._replace(states=states)
         catalog = await self._catalog.read()
         targets = catalog.resolve(",".join(inclusions), call.caller, "read", in_any_state)
         indexes = [target.entry.without_denied_aliases(call.caller, "read") for target in targets]
@@ -122,7 +124,8 @@ def _describe_matches(entries: list[str], indexes: list[Index], expansion: Expan
     for index in until_deadline(indexes):
         selected = select_aliases(entries, {index.name, *index.aliases})
         state = "closed" if index.is_closed else "open"
-        if index.name in selected and (state in expansion.states or index.name in entries):
+        is_eligible = state in expansion.states or index.name in entries  # A literal name matches in any state.
+        if index.name in selected and is_eligible:
             description: dict[str, Any] = {"name": index.name}
             if index.aliases:
                 description["aliases"] = sorted(index.aliases)

@@ -131,7 +131,8 @@ class DocumentApi:
         for count, line in enumerate(lines, 1):  # The loop's body consumes the lines with documents.
             if count > BULK_ITEMS_MAX:
                 raise SearchError(INVALID, f"a bulk request can have at most {BULK_ITEMS_MAX} items", 413)
-            if count % BULK_SLICE_ITEMS == 0 or lines.tell() > slice_end:
+            is_slice_complete = count % BULK_SLICE_ITEMS == 0 or lines.tell() > slice_end
+            if is_slice_complete:
                 call.input_size.add(OPERATION_BYTES * (len(operations) - counted_operations))
                 counted_operations = len(operations)
                 slice_end = lines.tell() + BULK_SLICE_BYTES
@@ -142,6 +143,7 @@ class DocumentApi:
             if target is None:
                 operations.append(self._parse_item(call, line, lines, default_index, defaults))
                 continue
+            # This is the fast path for an `index` action without options.
             index = default_index if target.index is None else target.index
             document_id = target.id or self._new_id(call)
             source = next(lines, b"").strip()
@@ -154,8 +156,9 @@ class DocumentApi:
         """Parses the action in `line`, and reads its document from `lines` if it has one."""
         entry = decode_object(line, floats_as_text=True)
         if not entry:
-            number = call.body.count(b"\n", 0, lines.tell() - 1) + 1
-            reason = f"Malformed action/metadata line [{number}], expected FIELD_NAME but found [END_OBJECT]"
+            line_end = lines.tell() - 1
+            line_number = call.body.count(b"\n", 0, line_end) + 1
+            reason = f"Malformed action/metadata line [{line_number}], expected FIELD_NAME but found [END_OBJECT]"
             raise SearchError(ILLEGAL_ARGUMENT, reason)
         action, metadata = _bulk_action(entry)
         if action not in _BULK_ACTIONS:
@@ -205,18 +208,19 @@ def _plain_index_target(line: bytes) -> _Target | None:
         target = _decode_index_action(line).index
     except (ValueError, msgspec.DecodeError):
         return None
-    strings = 1  # The key `index`.
+    # The decoder accepts duplicate keys. A line without any has two quotes for each expected string.
+    string_count = 1  # The key `index`.
     if target.index is not None:
-        strings += 2
+        string_count += 2  # The key `_index` and its value.
     if target.id:
-        strings += 2
-    # Additional quotes can be those of a duplicate key.
-    return target if line.count(b'"') == 2 * strings else None
+        string_count += 2  # The key `_id` and its value.
+    return target if line.count(b'"') == 2 * string_count else None
 
 
 def _bulk_action(entry: dict[str, Any]) -> tuple[str, Any]:
     """Returns the action of a line and its metadata. Later keys are ignored, unless they are misplaced options."""
-    known_keys = (next(iter(entry)), *_BULK_ACTIONS, *_BULK_OPTIONS)
+    first_key = next(iter(entry))
+    known_keys = (first_key, *_BULK_ACTIONS, *_BULK_OPTIONS)
     known = {key: value for key, value in entry.items() if key in known_keys}
     return Options("action", known, ILLEGAL_ARGUMENT).only_entry()
 

@@ -70,8 +70,12 @@ class HealthApi:
             indexes = await self._find_if_present(call, index)
             health = _MISSING_INDEX if indexes is None else self._nodes.health(indexes, live)
             is_met = indexes is not None and condition.is_met(health, len(live))
+            if is_met:
+                break
             # Only a request that must wait needs a valid timeout, because earlier releases accept any.
-            if is_met or call.now_s() - call.started_s >= min(parse_seconds(timeout), WAIT_S_MAX):
+            elapsed_s = call.now_s() - call.started_s
+            timeout_s = min(parse_seconds(timeout), WAIT_S_MAX)
+            if elapsed_s >= timeout_s:
                 break
             await asyncio.sleep(POLL_INTERVAL_S)
             call.caller.require_valid_credentials()

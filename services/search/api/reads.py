@@ -160,8 +160,10 @@ class ReadApi:
                 raise SearchError(UNAVAILABLE, f"failed to refresh a shard of [{index.name}]", 503)
             request.refreshed.add(key)
         sees_all_writes = request.is_realtime or request.refresh
-        if document is not None and not sees_all_writes and await _awaits_refresh(request, index, key, document):
-            document = None
+        if document is not None and not sees_all_writes:
+            is_hidden = await _awaits_refresh(request, index, key, document)
+            if is_hidden:
+                document = None
         if document is None:
             return {"_index": index.name, "_id": read.id, "found": False}
         if read.version not in (None, document.version):

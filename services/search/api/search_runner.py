@@ -82,7 +82,8 @@ class SearchRunner:
         if has_integer_totals:
             body = track_all(body)
         catalog, read_round = await searches.rounds.join(index)
-        header = None if options is call.options else options.unread
+        is_url_options = options is call.options  # Otherwise, they override the URL, as an `_msearch` header does.
+        header = None if is_url_options else options.unread
         expansion = call.expansion(default, header)
         scope = search_scope(options, is_write=expansion.is_strict, is_deletion=is_deletion)
         scope.is_exact = is_deletion and searches.exact_deletions
@@ -136,10 +137,13 @@ class SearchRunner:
             targets = remapped
             scope.input_size = None  # The first plans are already counted.
             recompiled = await self._compile(call, targets, body, scope)
-            if await searches.has_same_plans(recompiled, old_plans, call.now_s() + searches.timeout_s):
+            comparison_deadline_s = call.now_s() + searches.timeout_s
+            if await searches.has_same_plans(recompiled, old_plans, comparison_deadline_s):
                 break
             if attempt == ATTEMPTS_MAX or call.now_s() > deadline_s:
-                if is_scroll:  # Operations by query scroll. Other searches only misjudge the concurrent writes.
+                # Operations by query use scrolls, so a scroll must not continue with an outdated plan.
+                # In other searches, such a plan affects only the documents that were written concurrently.
+                if is_scroll:
                     raise SearchError("rejected_execution_exception", "the mapping has changed; try again", 429)
                 break
             if is_scroll:
@@ -178,7 +182,8 @@ class SearchRunner:
         if not scope.is_write:
             targets = _without_denied_aliases(targets, call.caller)
         body_bytes = len(call.body) + call.fetched_bytes
-        is_large = body_bytes * (len(targets) or 1) > INLINE_BYTES_MAX
+        plan_count = len(targets) or 1
+        is_large = body_bytes * plan_count > INLINE_BYTES_MAX
         return self.searches.prepare(targets, body, scope, is_large=is_large)
 
     async def _prepare_point(

@@ -175,8 +175,10 @@ class StatsApi:
 
     async def _local_segments(self, key: bytes) -> dict[str, Any] | None:
         segments = {}
-        if (sequence := self._feeder.required_sequence(key)) is not None:
-            if (snapshot := await self._feeder.wait_for(key, sequence, LOCAL_WAIT_S)) is None:
+        sequence = self._feeder.required_sequence(key)
+        if sequence is not None:
+            snapshot = await self._feeder.wait_for(key, sequence, LOCAL_WAIT_S)
+            if snapshot is None:
                 return None
             for name, live, deleted in snapshot.segments():
                 segments[name] = {"num_docs": live, "deleted_docs": deleted, **_SEGMENT_CONSTANTS}
@@ -234,8 +236,10 @@ class StatsApi:
                 stats["jvm"] = {"timestamp": timestamp, **_NO_JVM}
             stats |= {key: info[key] for key in _NODE_KEYS}
             if "indices" in node_sections:
-                held = [header for key, header in headers.items() if node_id in live and live[node_id].holds(key)]
-                stats["indices"] = _document_sections(call, held, index_sections)
+                local_headers = []
+                if node_id in live:
+                    local_headers = [header for key, header in headers.items() if live[node_id].holds(key)]
+                stats["indices"] = _document_sections(call, local_headers, index_sections)
             nodes[node_id] = stats
         if "fs" in node_sections:
             await self._add_disk_space(nodes, timestamp)
