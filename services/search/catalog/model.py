@@ -126,7 +126,7 @@ class Expansion(NamedTuple):
     states: Collection[str] = ("open", "closed")
     aliases: bool = True
     is_strict: bool = False
-    """Set for a request that changes the indexes. It rejects an exclusion that may not protect what it names."""
+    """Set for a request that changes the indexes. An exclusion that might have no effect is then an error."""
 
 
 def index_not_found(name: str) -> SearchError:
@@ -268,7 +268,8 @@ class _Resolver:
         return targets
 
     def _select(self, index: Index, query: Any) -> None:
-        self._selected.setdefault(index.name, {})[id(query)] = query
+        filters = self._selected.setdefault(index.name, {})
+        filters[id(query)] = query
 
     def _add_name(self, name: str) -> None:
         reject_denied_alias(self._caller, self._action, name)
@@ -292,7 +293,8 @@ class _Resolver:
         for name, index in self._candidates:
             if literal in name and glob_matches(pattern, name):
                 has_match = True
-                self._select(index, index.aliases.get(name, {}).get("filter"))
+                alias = index.aliases.get(name, {})  # It is empty if `name` is the index itself.
+                self._select(index, alias.get("filter"))
         if not has_match and not self._expansion.allow_none:
             raise index_not_found(pattern)
 
@@ -340,10 +342,10 @@ class _Resolver:
         names: list[tuple[str, Index]] = []
         for index in self._allowed_indexes():
             state = "closed" if index.is_closed else "open"
-            if state in self._expansion.states:
-                names += [
-                    (name, index) for name in self._names_of(index) if not self._caller.denies(self._action, name)
-                ]
+            if state not in self._expansion.states:
+                continue
+            index_names = self._names_of(index)
+            names += [(name, index) for name in index_names if not self._caller.denies(self._action, name)]
         return names
 
 
@@ -351,7 +353,8 @@ def _any_of(filters: Collection[Any]) -> Any:
     """Returns the filter for the documents that pass any of `filters`. None stands for all documents."""
     if None in filters:
         return None
-    distinct = list({encode(query): query for query in filters}.values())
+    by_encoding = {encode(query): query for query in filters}
+    distinct = list(by_encoding.values())
     if len(distinct) == 1:
         return distinct[0]
     return {"bool": {"should": distinct}}

@@ -59,7 +59,7 @@ ATTEMPTS_MAX = 20
 BACKOFF_S = 0.01
 """The amount by which the longest pause after a conflict grows with each attempt."""
 BLOCK_DELAY_S = 1.0
-"""The age of a catalog up to which a node acknowledges writes. `_block` waits for longer than this."""
+"""The maximum age of the catalog with which a node acknowledges writes. The `_block` API waits longer than this."""
 
 Edit: TypeAlias = Callable[[Catalog], Awaitable[None]]
 """A function that adds, replaces or deletes entries in a copy of the catalog. It must not modify an entry."""
@@ -139,7 +139,7 @@ class CatalogStore:
         return catalog
 
     async def require_writable(self, index: Index, age_s_max: float, writable_s: float = -inf) -> float:
-        """Raises SearchError if an index was blocked or deleted over `age_s_max` seconds ago, and perhaps if later.
+        """Raises SearchError if an index is blocked or deleted. It can miss a change of the last `age_s_max` seconds.
 
         Returns a time at which the index was writable, which a later call can pass as `writable_s`.
         """
@@ -228,7 +228,8 @@ class CatalogStore:
         """Calls `edit` on a copy of the catalog, and commits and returns the copy. A conflict repeats `edit`."""
         for attempt in range(ATTEMPTS_MAX):
             async with self._exclusive_change():
-                if (committed := await self._try_change(edit)) is not None:
+                committed = await self._try_change(edit)
+                if committed is not None:
                     return committed
                 await asyncio.sleep(BACKOFF_S * attempt * self._runtime.random.random())
         raise SearchError("rejected_execution_exception", "too many concurrent changes of the catalog", 429)
