@@ -41,13 +41,13 @@ INLINE_TIMEOUT_S = 0.02
 """The time after which a search on the event loop is repeated in a thread."""
 
 
-class _NotShort(Exception):
+class _TooCostly(Exception):
     """A search reads too many postings for the event loop."""
 
 
-def _execute_if_short(search: ShardSearch, size: ResultSize) -> ShardResult:
+def _execute_if_cheap(search: ShardSearch, size: ResultSize) -> ShardResult:
     if search.cost() > INLINE_COST_MAX:
-        raise _NotShort
+        raise _TooCostly
     return search.execute(size=size)
 
 
@@ -125,12 +125,12 @@ class LocalSearches:
 
     async def _execute_inline(self, shard: OpenShard, size: ResultSize, timeout_s: float) -> ShardResult | None:
         """Runs a short search on the event loop, which avoids thread switches. Returns None if it needs a thread."""
-        execute = partial(_execute_if_short, shard.search, size)
+        execute = partial(_execute_if_cheap, shard.search, size)
         while True:
             shard.timed.deadline_s = self._now_s() + min(timeout_s, INLINE_TIMEOUT_S)
             try:
                 result = self._indexes.run_inline(execute)
-            except _NotShort:
+            except _TooCostly:
                 return None
             except SearchError as error:
                 if error.error_type == TIMEOUT:
@@ -191,19 +191,20 @@ class LocalSearches:
             await self.search(cursor, snapshot, timeout_s)
 
     async def _serve_snapshot(self, request: SnapshotRequest) -> PeerResponse:
-        (first,) = self.kept.use(request.id).cursors
-        if request.search is None:
-            cursor = replace(first, offset=request.offset, size=new_shard_results_size())
+        (kept_cursor,) = self.kept.use(request.id).cursors
+        if request.search is None:  # The request is for the next page of the kept search.
+            cursor = replace(kept_cursor, offset=request.offset, size=new_shard_results_size())
             try:
                 with cursor.size.counted_in(self._memory):
                     return PeerResponse(await self.execute(cursor, self._timeout_s))
             finally:
                 self.kept.count_rankings(request.id)
-        assert first.opened is not None
+        # The request is a new search of the kept snapshot.
+        assert kept_cursor.opened is not None
         cursor = await self.cursor_for_peer(request.search)
         cursor.terminate_after = request.terminate_after
         with cursor.size.counted_in(self._memory):
-            await self.search(cursor, first.opened.timed.snapshot, request.search.timeout_s)
+            await self.search(cursor, kept_cursor.opened.timed.snapshot, request.search.timeout_s)
         return PeerResponse(cursor.result, is_terminated=cursor.is_terminated)
 
     async def _serve_expansions(self, request: ExpansionRequest) -> PeerResponse:
