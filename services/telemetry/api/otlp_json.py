@@ -59,9 +59,10 @@ def _encode_length_delimited(data: bytes) -> bytes:
 
 
 def _parse_bounded_integer(value: object, low: int, high: int) -> int:
-    is_whole_float = type(value) is float and value.is_integer()
-    if type(value) not in (int, str) and not is_whole_float:
-        raise TypeError("expected an integer")
+    if type(value) not in (int, str):
+        is_whole_float = type(value) is float and value.is_integer()
+        if not is_whole_float:
+            raise TypeError("expected an integer")
     number = int(value)  # type: ignore[call-overload]  # the type is checked above
     if not low <= number < high:
         raise ValueError("the integer is out of range")
