@@ -75,6 +75,7 @@ class Searches:
         self._metrics = metrics
         self._memory = memory
         self._running = 0
+        """The number of searches whose shards are being searched."""
         peers = holders.peers
         self._peers = peers
         self._node_name = peers.identity.member.name
@@ -115,7 +116,7 @@ class Searches:
             if not is_large:
                 return budget.run_inline(step)
         except ThreadRequired:
-            pass
+            pass  # The body is too costly for the event loop.
         return await self._run_in_thread(partial(step, is_large=True))
 
     async def _run_in_thread(self, step: Callable[[], ResultT]) -> ResultT:
@@ -184,10 +185,11 @@ class Searches:
             typed_keys=typed_keys,
             partial_results=partial_results,
         )
+        # The searches of a staged round yield to each other between stages. See `read_rounds`.
         is_staged = joined.is_staged
         if is_staged:
             await asyncio.sleep(0)
-        needs_snapshots = False
+        needs_snapshots = False  # Only a scroll whose first page succeeds reads its snapshots again.
         try:
             with _page_size(search).counted_in(self._memory):
                 await self._search_shards(search, joined, timeout_s, is_scroll, faults)
@@ -229,7 +231,8 @@ class Searches:
         cursors = [cursor for cursor in scroll.cursors if cursor.error is None]
         remote = [cursor for cursor in cursors if cursor.remote_id]
         if remote:
-            results = await asyncio.gather(*(self.remote.read_page(cursor, self.timeout_s) for cursor in remote))
+            reads = [self.remote.read_page(cursor, self.timeout_s) for cursor in remote]
+            results = await asyncio.gather(*reads)
             for cursor, result in zip(remote, results, strict=True):
                 cursor.result = result
         for cursor in cursors:
@@ -297,21 +300,21 @@ class Searches:
     async def _search_groups(self, cursor: Cursor, groups: list[Any], joined: ReadRound, timeout_s: float) -> None:
         """Adds the inner hits of the groups to a cursor's result, or replaces the result with an error."""
         assert cursor.result is not None
-        second = replace(cursor, plan=replace(cursor.plan, groups=groups), result=None)
+        group_cursor = replace(cursor, plan=replace(cursor.plan, groups=groups), result=None)
         try:
             if cursor.remote_id:
-                await self.remote.search_snapshot(second, cursor.remote_id, timeout_s)
+                await self.remote.search_snapshot(group_cursor, cursor.remote_id, timeout_s)
             elif cursor.opened is None:  # Another member has answered without keeping its snapshot.
-                await self._search_shard(second, joined, timeout_s, is_scroll=False, faults=None)
+                await self._search_shard(group_cursor, joined, timeout_s, is_scroll=False, faults=None)
             else:
-                await self._local.search(second, cursor.opened.timed.snapshot, timeout_s)
+                await self._local.search(group_cursor, cursor.opened.timed.snapshot, timeout_s)
         except FAILURES as error:
-            second.error = to_search_error(error)
-        cursor.error = second.error
-        if second.result is None:
+            group_cursor.error = to_search_error(error)
+        cursor.error = group_cursor.error
+        if group_cursor.result is None:
             cursor.result = None
         else:
-            cursor.result = replace(cursor.result, groups=second.result.groups)
+            cursor.result = replace(cursor.result, groups=group_cursor.result.groups)
 
     async def _search_shard(
         self, cursor: Cursor, joined: ReadRound, timeout_s: float, is_scroll: bool, faults: CallFaults | None
@@ -329,9 +332,10 @@ class Searches:
                 if self._holders.is_sparse:
                     await self.remote.search(cursor, timeout_s, is_scroll=is_scroll)
                     return
-                may_be_damaged = isinstance(error, QueryFailed)
-                if may_be_damaged and await self.remote.search_any_member(cursor, timeout_s, is_scroll=is_scroll):
-                    return
+                if isinstance(error, QueryFailed):  # The local index may be damaged.
+                    is_answered = await self.remote.search_any_member(cursor, timeout_s, is_scroll=is_scroll)
+                    if is_answered:
+                        return
                 raise
         except FAILURES as error:
             self._metrics.shard_failures.inc()
@@ -340,15 +344,19 @@ class Searches:
     async def _search_own_replica(
         self, cursor: Cursor, joined: ReadRound, timeout_s: float, is_scroll: bool, faults: CallFaults | None
     ) -> None:
+        """Searches the local replica once its index has the required writes. Raises IndexBehind during a rebuild."""
         sequence = await self._local.required_sequence(cursor.key, joined)
         if sequence is None:
             return
-        if faults is not None and await self._search_stale(cursor, faults, timeout_s):
-            return
+        if faults is not None:
+            served_stale = await self._search_stale(cursor, faults, timeout_s)
+            if served_stale:
+                return
         if self._feeder.is_building(cursor.key):
             raise IndexBehind
         snapshot = await self._feeder.wait_for(cursor.key, sequence, min(LOCAL_WAIT_S, timeout_s))
         if snapshot is None and not self._holders.is_sparse:
+            # The local index is behind. Another member may answer sooner; otherwise the wait continues.
             if await self.remote.search_any_member(cursor, timeout_s, is_scroll=is_scroll):
                 return
             snapshot = await self._feeder.wait_for(cursor.key, sequence, timeout_s)
@@ -374,7 +382,7 @@ class Searches:
             await self.remote.search_point(cursor, point, timeout_s)
             return
         snapshot = self.points.snapshot(point, cursor.key)
-        if isinstance(snapshot, str):
+        if isinstance(snapshot, str):  # It is the ID of a snapshot on another node.
             await self.remote.search_snapshot(cursor, snapshot, timeout_s)
         elif snapshot is not None:
             await self._local.search(cursor, snapshot, timeout_s)
