@@ -165,11 +165,13 @@ class Column:
             upper = values[starts + counts // 2]
             if are_floats:
                 return (lower + upper) / 2
-            return (lower >> 1) + (upper >> 1) + ((lower | upper) & 1)
+            carry = (lower | upper) & 1  # An odd value loses a half in the shift. One or two halves round up to 1.
+            return (lower >> 1) + (upper >> 1) + carry
         if are_floats:
             return np.add.reduceat(values, starts) / counts
         quotients, remainders = np.divmod(values, np.repeat(counts, counts))
-        mean_remainders = (2 * np.add.reduceat(remainders, starts) + counts) // (2 * counts)
+        remainder_sums = np.add.reduceat(remainders, starts)
+        mean_remainders = (2 * remainder_sums + counts) // (2 * counts)  # The division rounds half up.
         return np.add.reduceat(quotients, starts) + mean_remainders
 
     def mapped(self, values: Array) -> "Column":
@@ -197,10 +199,14 @@ class Vectors(NamedTuple):
     @classmethod
     def of(cls, rows: Array, values: Sequence[Sequence[bytes]]) -> "Vectors":
         """Returns the vectors of some rows, given a list of at most one packed vector for each."""
-        rows = rows[np.fromiter(map(bool, values), bool, len(values))]
-        flat = np.frombuffer(b"".join(chain.from_iterable(values)), "<f4")
-        matrix = flat.reshape(len(rows), len(flat) // max(len(rows), 1))
-        return cls(rows, matrix, np.einsum("ij,ij->i", matrix, matrix, dtype=np.float64))
+        has_vector = np.fromiter(map(bool, values), bool, len(values))
+        rows = rows[has_vector]
+        packed = b"".join(chain.from_iterable(values))
+        components = np.frombuffer(packed, "<f4")
+        dimension = len(components) // max(len(rows), 1)
+        matrix = components.reshape(len(rows), dimension)
+        squares = np.einsum("ij,ij->i", matrix, matrix, dtype=np.float64)
+        return cls(rows, matrix, squares)
 
     @property
     def nbytes(self) -> int:
@@ -227,7 +233,9 @@ def offsets_of(counts: Array) -> Array:
 def expand_ranges(starts: Array, counts: Array) -> Array:
     """Returns the integers of all ranges, each given by its start and length."""
     offsets = offsets_of(counts)
-    positions: Array = np.repeat(starts - offsets[:-1], counts) + np.arange(offsets[-1])
+    # Each integer is its own index in the result plus the shift of its range.
+    shifts = starts - offsets[:-1]
+    positions: Array = np.repeat(shifts, counts) + np.arange(offsets[-1])
     return positions
 
 
@@ -237,9 +245,11 @@ def follow_links(links: Column, nodes: Array, rows: Array) -> Array:
     if not len(rows):
         return linked
     order = np.argsort(nodes, kind="stable")
-    ranks = np.minimum(np.searchsorted(nodes[order], links.values), len(rows) - 1)
+    ranks = np.searchsorted(nodes[order], links.values)
+    ranks = np.minimum(ranks, len(rows) - 1)  # A value above all nodes would be out of range.
     candidates = order[ranks]
-    linked[links.owners] = np.where(nodes[candidates] == links.values, rows[candidates], -1)
+    is_match = nodes[candidates] == links.values
+    linked[links.owners] = np.where(is_match, rows[candidates], -1)
     return linked
 
 
@@ -249,7 +259,10 @@ def _merge_terms(lists: list[list[str]]) -> tuple[list[str], list[Array]]:
     stride = max(1, MERGE_STEP_TERMS // len(lists))
     sample = sorted(chain.from_iterable(terms[stride::stride] for terms in lists))
     bounds = sample[:: len(lists)]
-    edges = [[0, *map(bisect_left, repeat(terms), bounds), len(terms)] for terms in lists]
+    edges = []  # For each list, the positions at which the steps start and end.
+    for terms in lists:
+        cuts = [bisect_left(terms, bound) for bound in bounds]
+        edges.append([0, *cuts, len(terms)])
 
     union: list[str] = []
     ordinals = [np.empty(len(terms), np.int64) for terms in lists]
@@ -269,15 +282,17 @@ def _insert_terms(lists: list[list[str]]) -> tuple[list[str], list[Array]]:
     shorter_terms = chain.from_iterable(terms for terms in lists if terms is not longest)
     others = list(dict.fromkeys(sorted(shorter_terms)))
 
-    places = np.fromiter(map(bisect_left, repeat(longest), others), np.int64)
-    is_new = places == np.fromiter(map(bisect_right, repeat(longest), others), np.int64)
-    new_terms = np.array(list(compress(others, is_new.tolist())), object)
-    union = np.insert(np.array(longest, object), places[is_new], new_terms)
+    insertion_points = np.fromiter(map(bisect_left, repeat(longest), others), np.int64)
+    # Both bisections return the same position only for a term that `longest` lacks.
+    is_new = insertion_points == np.fromiter(map(bisect_right, repeat(longest), others), np.int64)
+    new_terms = list(compress(others, is_new.tolist()))
+    union = np.insert(np.array(longest, object), insertion_points[is_new], np.array(new_terms, object))
 
     # Each term moves up by the number of new terms that precede it.
-    insertions = np.bincount(places[is_new], minlength=len(longest))
+    insertions = np.bincount(insertion_points[is_new], minlength=len(longest))
     longest_ordinals = np.arange(len(longest)) + np.cumsum(insertions)[: len(longest)]
-    other_ordinals = places + np.cumsum(is_new) - is_new
+    preceding_new_terms = np.cumsum(is_new) - is_new
+    other_ordinals = insertion_points + preceding_new_terms
     other_positions = _positions(others)
     ordinals = []
     for terms in lists:

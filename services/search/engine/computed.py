@@ -134,7 +134,10 @@ def as_terms(snapshot: Snapshot, query: q.Query, scores: bool) -> q.Query:
     by_score: dict[float, list[q.Value]] = {}
     for node, score in zip(nodes, matches.scores.tolist(), strict=True):
         by_score.setdefault(score, []).append(node)
-    return q.any_of([q.Boost(q.Terms(NODE, tied), score, constant=True) for score, tied in by_score.items()])
+    clauses: list[q.Query] = []
+    for score, tied_nodes in by_score.items():
+        clauses.append(q.Boost(q.Terms(NODE, tied_nodes), score, constant=True))
+    return q.any_of(clauses)
 
 
 def _find_resolved(row_count: int, search: Search, query: q.Query, scores: bool) -> Matches:
@@ -261,6 +264,7 @@ def _evaluate(snapshot: Snapshot, query: q.Computed, scores: bool) -> Matches:
 
 
 def _join(snapshot: Snapshot, query: q.Join, score_mode: str) -> Matches:
+    """Returns the rows whose `target` equals the `source` of a match of the inner query."""
     matches = snapshot.matches(query.query, score_mode != "none")
     sources, present = snapshot.column(query.source, matches.rows).reduce()
     keys, key_scores = _score_by_key(sources[present], matches.scores[present], score_mode)
@@ -272,7 +276,8 @@ def _join(snapshot: Snapshot, query: q.Join, score_mode: str) -> Matches:
     rows = snapshot.matches(candidates).rows
     targets, _ = snapshot.column(query.target, rows).reduce()
     positions = np.searchsorted(keys, targets)
-    return Matches(rows, key_scores[positions]).take(keys[positions] == targets)
+    is_joined = keys[positions] == targets  # A range also selects rows whose target lies between two keys.
+    return Matches(rows, key_scores[positions]).take(is_joined)
 
 
 def _score_by_key(keys: Array, scores: Array, score_mode: str) -> tuple[Array, Array]:
@@ -281,7 +286,9 @@ def _score_by_key(keys: Array, scores: Array, score_mode: str) -> tuple[Array, A
     order = np.argsort(keys, kind="stable") if score_mode == "none" else np.lexsort((scores, keys))
     keys = keys[order]
     scores = scores[order]
-    starts = np.flatnonzero(np.diff(keys, prepend=keys[:1] - 1))
+    # A run of equal keys starts where a key differs from the previous one. The prepended value starts the first run.
+    differences = np.diff(keys, prepend=keys[:1] - 1)
+    starts = np.flatnonzero(differences)
     counts = np.diff(starts, append=len(keys))
     if score_mode == "none" or not len(keys):
         combined: Array = np.zeros(len(starts))

@@ -44,13 +44,15 @@ def has_phrase(phrase: q.Phrase, positions: Positions) -> bool:
     if phrase.prefix:
         completions = [positions[term] for term in positions if term.startswith(last_term)]
         occurrences[-1] = sorted(chain.from_iterable(completions))
+    # Each pass takes the earliest occurrences from `least_shift` on, and moves that bound if they are too far apart.
     least_shift = -last_offset
     while True:
         check_deadline()
         last_used: dict[str, int] = {}
         greatest_shift = least_shift
         for (offset, term), candidates in zip(phrase.terms, occurrences, strict=True):
-            earliest = max(least_shift + offset, last_used.get(term, -1) + 1)
+            first_unused = last_used.get(term, -1) + 1  # A repeated term needs another occurrence.
+            earliest = max(least_shift + offset, first_unused)
             index = bisect_left(candidates, earliest)
             if index == len(candidates):
                 return False
@@ -100,7 +102,8 @@ class IntervalFinder:
             return self._choice(rule)
         if isinstance(rule, q.Relation):
             return self._relation(rule)
-        return [self._sequence(rule, list(parts)) for parts in product(*self._part_alternatives(rule))]
+        combinations = product(*self._part_alternatives(rule))
+        return [self._sequence(rule, list(parts)) for parts in combinations]
 
     def _occurrences(self, rule: q.Occurrence) -> list[Interval]:
         if isinstance(rule.terms, q.Terms):
@@ -110,7 +113,8 @@ class IntervalFinder:
         ends: set[int] = set()
         for term in terms:
             ends.update(self._positions.get(term, ()))
-        intervals = _solid([Interval(max(0, end - rule.skipped), end, 0) for end in sorted(ends)])
+        extents = [Interval(max(0, end - rule.skipped), end, covered=0) for end in sorted(ends)]
+        intervals = _without_gaps(extents)
         self._count(intervals)
         return intervals
 
@@ -122,7 +126,8 @@ class IntervalFinder:
             for intervals in self._alternatives(choice):
                 single += [interval for interval in intervals if interval.start == interval.end]
                 longer.append([interval for interval in intervals if interval.start < interval.end])
-        return [intervals for intervals in (self._merged(single), *longer) if intervals]
+        alternatives = [self._merged(single), *longer]
+        return [intervals for intervals in alternatives if intervals]
 
     def _relation(self, rule: q.Relation) -> list[list[Interval]]:
         relation = rule.relation.removeprefix("not_")
@@ -133,7 +138,8 @@ class IntervalFinder:
             is_related = any(_is_related(relation, interval, others) for others in other_alternatives)
             return is_related != is_negated
 
-        return [list(filter(is_accepted, sources)) for sources in until_deadline(self._alternatives(rule.source))]
+        source_alternatives = self._alternatives(rule.source)
+        return [list(filter(is_accepted, sources)) for sources in until_deadline(source_alternatives)]
 
     def _part_alternatives(self, rule: q.Sequence) -> list[list[list[Interval]]]:
         """Returns the alternatives that have matches, for each part of a sequence."""
@@ -145,9 +151,10 @@ class IntervalFinder:
                 continue
             copies = rule.rules.count(part) if joins_equal_rules else 1
             if copies == 1:
-                alternatives = [_solid(intervals) for intervals in self._alternatives(part)]
+                alternatives = [_without_gaps(intervals) for intervals in self._alternatives(part)]
             else:
-                alternatives = [_repeated(_solid(self.find(part)), copies)]
+                matches = _without_gaps(self.find(part))
+                alternatives = [_repeated(matches, copies)]
             by_part.append([intervals for intervals in alternatives if intervals])
         return by_part
 
@@ -159,7 +166,7 @@ class IntervalFinder:
         return intervals
 
 
-def _solid(intervals: list[Interval]) -> list[Interval]:
+def _without_gaps(intervals: list[Interval]) -> list[Interval]:
     """Returns intervals whose own gaps do not count for an enclosing interval."""
     return [Interval(start, end, end - start + 1) for start, end, _ in intervals]
 

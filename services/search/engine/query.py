@@ -126,7 +126,11 @@ class Wildcard(_Node, frozen=True, tag="wildcard"):
     @property
     def instructions(self) -> int:
         """The size of a regular expression whose automaton is as costly. The text before the first `*` is cheap."""
-        return sum(3 * (1 + part.count(None)) + len(part) // 4 for part in self.parts[1:])
+        total = 0
+        for part in self.parts[1:]:
+            wildcards = 1 + part.count(None)  # The `*` before the part, and each `?` in it.
+            total += 3 * wildcards + len(part) // 4  # A wildcard costs much more than a literal character.
+        return total
 
 
 class Fuzzy(_Node, frozen=True, tag="fuzzy"):

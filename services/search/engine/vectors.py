@@ -52,8 +52,10 @@ def similarities(snapshot: Snapshot, function: Similarity, rows: Array) -> Array
 
 
 def _blocks(snapshot: Snapshot, function: Similarity, rows: Array) -> Iterator[_Block]:
+    """Yields the blocks that have a vector of one of the ascending rows."""
     for vectors in snapshot.vectors(function.field, rows):
-        positions = np.minimum(np.searchsorted(rows, vectors.rows), len(rows) - 1)
+        positions = np.searchsorted(rows, vectors.rows)
+        positions = np.minimum(positions, len(rows) - 1)  # A row after the last wanted one would be out of range.
         is_wanted = rows[positions] == vectors.rows
         if not is_wanted.any():
             continue
@@ -65,10 +67,12 @@ def _score(space: str, products: Array, squares: Array, target: Array) -> Array:
     """Returns the scores for the inner products with `target`. They rise with the product."""
     scores: Array
     if space == "l2":
-        scores = 1 / (1 + np.maximum(squares - 2 * products + target @ target, 0))
+        squared_distances = np.maximum(squares - 2 * products + target @ target, 0)
+        scores = 1 / (1 + squared_distances)
     elif space == "cosinesimil":
         lengths = np.sqrt(squares * (target @ target))
-        scores = np.clip((1 + products / np.where(lengths, lengths, 1)) / 2, 0, 1)
+        cosines = products / np.where(lengths, lengths, 1)  # A zero vector must not cause a division by zero.
+        scores = np.clip((1 + cosines) / 2, 0, 1)
     elif space == "innerproduct":
         scores = np.where(products > 0, 1 + products, 1 / (1 + np.abs(products)))
     elif space == "dot_product":
@@ -93,9 +97,11 @@ def _score_bounds(snapshot: Snapshot, function: Similarity, rows: Array) -> tupl
         # Each dimension can add one rounding error, relative to the product of the two lengths.
         lengths = np.sqrt(squares * (exact_target @ exact_target))
         errors = len(target) * (lengths * _FLOAT32.eps + _FLOAT32.tiny)
-        is_finite = np.isfinite(products)
-        lower[positions] = np.where(is_finite, _score(function.space, products - errors, squares, exact_target), 0)
-        upper[positions] = np.where(is_finite, _score(function.space, products + errors, squares, exact_target), np.inf)
+        lowest_scores = _score(function.space, products - errors, squares, exact_target)
+        highest_scores = _score(function.space, products + errors, squares, exact_target)
+        is_finite = np.isfinite(products)  # A product that has overflowed gives no bound.
+        lower[positions] = np.where(is_finite, lowest_scores, 0)
+        upper[positions] = np.where(is_finite, highest_scores, np.inf)
     return lower, upper
 
 
@@ -105,7 +111,8 @@ def _candidates(snapshot: Snapshot, query: q.Nearest, rows: Array) -> Array:
         return rows
     with np.errstate(all="ignore"):
         lower, upper = _score_bounds(snapshot, query.function, rows)
-    kth_best = np.partition(lower, -query.k)[-query.k] if 0 < query.k < len(rows) else 0
+    has_more_than_k = 0 < query.k < len(rows)
+    kth_best = np.partition(lower, -query.k)[-query.k] if has_more_than_k else 0
     threshold = min(max(query.min_score, kth_best), COMPUTED_SCORE_MAX)
     # Scores that differ by less than this margin can tie after rounding.
     threshold = threshold * (1 - 2 * float(_FLOAT32.eps)) - _FLOAT32.tiny
