@@ -2,7 +2,6 @@
 
 from bisect import bisect_left
 from functools import reduce
-from operator import itemgetter
 from typing import Any
 
 import numpy as np
@@ -37,6 +36,7 @@ class _Key:
             self._terms = column.terms
         self._values = values
         self._has_value = has_value
+        """Whether each match has a value of its own."""
         if self._terms is not None:
             values = values.astype(np.float64)  # A keyword of the request can lie between two terms.
         self._is_integer = np.issubdtype(values.dtype, np.signedinteger)
@@ -45,7 +45,8 @@ class _Key:
         if key.missing is not None:
             values = np.where(has_value, values, self._number(key.missing))
             is_present = np.ones(len(values), bool)
-        if (absent := sentinel(key)) is not None:
+        absent = sentinel(key)  # A value that sorts as if it were missing.
+        if absent is not None:
             is_present = is_present & (values != absent)
         self._is_present = is_present
         """Whether each match sorts by a value, which can be the key's substitute for a missing one."""
@@ -76,7 +77,7 @@ class _Key:
         number = self._number(value)
         if not self._key.descending:
             return number
-        return -number - 1 if self._is_integer else -number
+        return -number - 1 if self._is_integer else -number  # `-number - 1` equals the `~` in the constructor.
 
     def values(self, positions: Array) -> list[Any]:
         """Returns the sort values at some positions. None is a missing value."""
@@ -112,18 +113,19 @@ def _scaled(values: Array, scale: int) -> Array:
 
 def _distances(column: Column, key: SortKey) -> Column:
     """Returns the distances of points from the key's origins. Only a median needs all of them at once."""
-    origins = len(key.origins)
+    origin_count = len(key.origins)
     by_origin = (distances_m(column.values, *origin, is_plane=key.is_plane) / key.unit_m for origin in key.origins)
-    if key.mode != "median" or origins == 1:
+    if key.mode != "median" or origin_count == 1:
         combined = reduce(_COMBINE.get(key.mode, np.add), by_origin)
         if key.mode == "avg":
-            combined = combined / origins
+            combined = combined / origin_count
         return column.mapped(combined)
-    count = origins * len(column.values)
+    count = origin_count * len(column.values)
     if count * ITEM_BYTES > REQUEST_BYTES_MAX:
         raise too_large("distances of a sort by the median", REQUEST_BYTES_MAX)
-    by_point = np.ravel(list(by_origin), order="F")
-    return Column(column.offsets * origins, np.zeros(count)).mapped(by_point)
+    by_point = np.ravel(list(by_origin), order="F")  # The distances of each point become adjacent.
+    placeholders = Column(column.offsets * origin_count, np.zeros(count))
+    return placeholders.mapped(by_point)
 
 
 def _nested_column(snapshot: Snapshot, field: str, children: q.Query, link: str, rows: Array) -> Column:
@@ -138,11 +140,13 @@ def _nested_column(snapshot: Snapshot, field: str, children: q.Query, link: str,
     # even parts are those before, between and after them.
     nodes = snapshot.column(NODE, rows).values
     by_node = np.argsort(nodes)
-    bounds = np.ravel([nodes[by_node], nodes[by_node] + 1], order="F")
+    sorted_nodes = nodes[by_node]
+    bounds = np.ravel([sorted_nodes, sorted_nodes + 1], order="F")  # Each node is followed by that node plus 1.
     cuts = np.searchsorted(value_parents[by_parent], bounds)
     offsets = np.concatenate([[0], cuts, [len(by_parent)]])
     parts = Column(offsets, column.values[by_parent], column.terms)
-    return parts.take(2 * np.argsort(by_node) + 1)
+    node_ranks = np.argsort(by_node)
+    return parts.take(2 * node_ranks + 1)
 
 
 def _following(snapshot: Snapshot, matches: Matches, keys: list[SortKey], after: list[Any]) -> Matches:
@@ -190,17 +194,18 @@ def rank_matches(snapshot: Snapshot, matches: Matches, page: Page, limit: int, c
         matches = _group_leaders(snapshot, matches, keys, collapse)
     matches = _first(snapshot, matches, keys, limit)
     columns = [_Key(snapshot, key, matches) for key in keys]
-    order = np.lexsort([column.order for column in reversed(columns)])
+    order = np.lexsort([column.order for column in reversed(columns)])  # `lexsort` takes the primary key last.
     values_by_key = [column.values(order) for column in columns[: len(requested_keys)]]
-    values = map(list, zip(*values_by_key, strict=True))
+    values_by_match = map(list, zip(*values_by_key, strict=True))
     scores = matches.scores[order].tolist() if page.scores else [None] * len(order)
-    return list(map(Ranked, values, scores, snapshot.addresses(matches.rows[order])))
+    addresses = snapshot.addresses(matches.rows[order])
+    return list(map(Ranked, values_by_match, scores, addresses))
 
 
 def rank_hits(snapshot: Snapshot, hits: list[tuple[float, Address]], page: Page, limit: int) -> list[Ranked]:
     """Returns the result of `rank_matches` for the hits of `Snapshot.top`."""
-    rows = snapshot.rows(list(map(itemgetter(1), hits)))
-    scores = np.array(list(map(itemgetter(0), hits)), float)
+    rows = snapshot.rows([address for _, address in hits])
+    scores = np.array([score for score, _ in hits], float)
     matches = Matches(rows, scores).take(np.argsort(rows))
     return rank_matches(snapshot, matches, page, limit)
 

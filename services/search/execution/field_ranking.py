@@ -21,6 +21,8 @@ PROBES_MAX = 4096
 """The range of the number of matches that are read to resolve a tie of scores. Beyond it, columns are cheaper."""
 PROBE_FACTOR = 4
 """The growth of that number with each attempt."""
+_SORT_VALUE = 0
+"""The position of the score or the field value in a hit of `Snapshot.top` or `Snapshot.top_by`."""
 _sort_values = attrgetter("values")
 
 
@@ -122,7 +124,9 @@ def _later_clauses(key: SortKey, value: Any) -> list[q.Query]:
         beyond = q.Range(key.key, None, value, False, False)
     else:
         beyond = q.Range(key.key, value, None, False, False)
-    is_absent_later = not key.missing_first if key.missing is None else beyond.contains(key.missing)
+    is_absent_later = not key.missing_first
+    if key.missing is not None:  # A document without a value sorts as the substitute does.
+        is_absent_later = beyond.contains(key.missing)
     if is_absent_later:
         return [beyond, _absent(key)]
     return [beyond]
@@ -149,10 +153,13 @@ def _by_field(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: in
     wanted = limit if has_substitute else limit - len(matches)
     if wanted > 0:
         _, pairs = snapshot.top_by(query, key.key, key.descending, wanted + 1, COUNT_NONE)
-        pairs = [pair for pair in pairs if pair[0] is not None]
-        # The index can have omitted matches that have the last value. If the values ran out, that is the absent one.
-        last_value = pairs[-1][0] if len(pairs) > wanted else None
-        complete = [pair for pair in pairs if pair[0] != last_value]
+        pairs = [pair for pair in pairs if pair[_SORT_VALUE] is not None]
+        # The index can have omitted matches that tie with the last value, so those are searched separately.
+        # If the values run out before the page is full, None selects the matches without a value instead.
+        last_value = None
+        if len(pairs) > wanted:
+            last_value, _ = pairs[-1]
+        complete = [pair for pair in pairs if pair[_SORT_VALUE] != last_value]
         matches += _with_values(snapshot, query, keys, complete)
         if last_value is not None or not reads_absent_first:
             matches += _tied_matches(snapshot, query, keys, last_value, wanted - len(complete))
@@ -188,16 +195,18 @@ def _by_score(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: in
         _, hits = snapshot.top(query, fetch, COUNT_NONE)
         if not hits:
             return []
-        lowest, _ = hits[:limit][-1]
-        has_whole_tie = len(hits) < fetch or hits[-1][0] < lowest
+        cutoff_score, _ = hits[:limit][-1]
+        last_score, _ = hits[-1]
+        has_whole_tie = len(hits) < fetch or last_score < cutoff_score
         if has_whole_tie:
-            candidates = [hit for hit in hits if hit[0] >= lowest]
+            candidates = [hit for hit in hits if hit[_SORT_VALUE] >= cutoff_score]
             return _with_values(snapshot, query, keys, candidates)[:limit]
 
-        higher = [hit for hit in hits if hit[0] > lowest]
-        addresses = [match.address for match in _by_keys(snapshot, query, further_keys, limit + probes)]
+        higher = [hit for hit in hits if hit[_SORT_VALUE] > cutoff_score]
+        first_by_further_keys = _by_keys(snapshot, query, further_keys, limit + probes)
+        addresses = [match.address for match in first_by_further_keys]
         probed = zip(_scores(snapshot, query, addresses), addresses, strict=True)
-        tied = [hit for hit in probed if hit[0] == lowest]
+        tied = [hit for hit in probed if hit[_SORT_VALUE] == cutoff_score]
         if len(higher) + len(tied) >= limit:
             return _with_values(snapshot, query, keys, (higher + tied)[:limit])
         probes *= PROBE_FACTOR
@@ -209,7 +218,8 @@ def _scores(snapshot: Snapshot, query: q.Query, addresses: list[Address]) -> lis
     nodes = snapshot.numbers(NODE, addresses)
     if not nodes:
         return []
-    _, hits = snapshot.top(q.filtered(query, q.Terms(NODE, nodes)), len(nodes), COUNT_NONE)
+    restricted = q.filtered(query, q.Terms(NODE, nodes))
+    _, hits = snapshot.top(restricted, len(nodes), COUNT_NONE)
     scores, hit_addresses = zip(*hits, strict=True)
     hit_nodes = snapshot.numbers(NODE, list(hit_addresses))
     score_by_node = dict(zip(hit_nodes, scores, strict=True))

@@ -91,7 +91,8 @@ def fetch_hits(
     if not matches:
         return Hits(total, None, [])
     options = None
-    if page != Page(page.start, page.size) or mapping.filters_source:
+    has_options = page != Page(page.start, page.size)
+    if has_options or mapping.filters_source:
         options = _HitOptions(snapshot, index, mapping, page, matches, size)
     hits: list[Hit] = []
     uncounted_bytes = 0  # Hits without options are counted in batches, which saves a call for each.
@@ -173,8 +174,14 @@ class _HitOptions:
         if page.sort:
             hit.sort = list(map(shown_sort_value, page.sort, match.values))
 
-        prefix = stored.nested[-1][0] + "." if stored.nested else ""
-        visible = document.source if page.whole_source else self._mapping.visible_source(document.source, prefix)
+        prefix = ""
+        if stored.nested:
+            nested_path, _ = stored.nested[-1]
+            prefix = nested_path + "."
+        if page.whole_source:
+            visible: bytes | None = document.source
+        else:
+            visible = self._mapping.visible_source(document.source, prefix)
         if not page.source or visible is None:
             hit._source = None
         elif self._source_filter is not None:

@@ -20,6 +20,8 @@ COLLAPSE_FACTOR = 8
 """The matches for each requested group that are ranked before all matches are read."""
 _TIE_MARGIN = 5
 """The matches that are read beyond one and a half pages, so that one search usually covers the last tie."""
+_SCORE = 0
+"""The position of the score in a hit of `Snapshot.top`."""
 _SCORE_PRECISION = 1e-6
 """A bound on the relative rounding error of a score, which is a 32-bit float."""
 
@@ -103,8 +105,9 @@ def _by_score(snapshot: Snapshot, query: q.Query, limit: int, count_max: int) ->
         return total, [Ranked([constant], constant, address) for _, address in pairs]
     fetch = limit + limit // 2 + _TIE_MARGIN
     total, hits = snapshot.top(query, fetch, count_max)
-    deciding = hits[: limit + 1]
-    has_ties = len({score for score, _ in deciding}) < len(deciding)
+    page_and_next = hits[: limit + 1]
+    distinct_scores = {score for score, _ in page_and_next}
+    has_ties = len(distinct_scores) < len(page_and_next)
     if has_ties:
         return total, _resolve_ties(snapshot, query, hits, fetch, limit)
     return total, [Ranked([score], score, address) for score, address in hits[:limit]]
@@ -117,24 +120,26 @@ def _resolve_ties(
 
     If the tie at the end of the page continues beyond these hits, it searches again.
     """
-    lowest, _ = hits[:limit][-1]
+    cutoff_score, _ = hits[:limit][-1]
     by_node: dict[int, tuple[float, Address]] = {}
     while True:
-        candidates = [hit for hit in hits if hit[0] >= lowest]
+        candidates = [hit for hit in hits if hit[_SCORE] >= cutoff_score]
         nodes = snapshot.numbers(NODE, [address for _, address in candidates])
         # A score from an earlier search has precedence, because a filter can change its rounding.
         by_node = dict(zip(nodes, candidates, strict=True)) | by_node
         is_complete = len(candidates) < fetch
-        if not is_complete and lowest <= _score_floor(query) * (1 + _SCORE_PRECISION):
+        is_tied_at_floor = not is_complete and cutoff_score <= _score_floor(query) * (1 + _SCORE_PRECISION)
+        if is_tied_at_floor:
             # No match scores lower, and all that score higher are known, so any other match is tied.
             _, tied = snapshot.top_by(query, NODE, False, limit, COUNT_NONE)
-            by_node = {int(node): (lowest, address) for node, address in tied} | by_node
+            tied_by_node = {int(node): (cutoff_score, address) for node, address in tied}
+            by_node = tied_by_node | by_node
             is_complete = True
         ordered = [(-score, node, address) for node, (score, address) in by_node.items()]
         ordered.sort()
         del ordered[limit:]
         if is_complete:
-            return [Ranked([-negated], -negated, address) for negated, _, address in ordered]
+            return [Ranked([-negated_score], -negated_score, address) for negated_score, _, address in ordered]
         # Only a tied document with a lower `NODE` than the last one can still enter the page.
         _, last_node, _ = ordered[-1]
         earlier = q.Range(NODE, None, last_node, True, False)
