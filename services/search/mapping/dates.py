@@ -127,10 +127,12 @@ def _parse_epoch(text: str, unit_ms: int, zone: tzinfo, round_up: bool, nanos: b
             ms += unit_ms - 1
     # The conversion checks the range. `datetime` lacks the year 0, which only the first format rejects.
     may_be_year_zero = ms < 0 and not is_first_format
-    _to_datetime(ms + _LEAP_YEAR_MS if may_be_year_zero else ms, UTC)
+    checked_ms = ms + _LEAP_YEAR_MS if may_be_year_zero else ms
+    _to_datetime(checked_ms, UTC)
     shift_ms = 0
     if zone is not UTC:
-        shift_ms = _to_ms(_to_datetime(ms, UTC).replace(tzinfo=zone)) - ms
+        local_time = _to_datetime(ms, UTC).replace(tzinfo=zone)
+        shift_ms = _to_ms(local_time) - ms
     if not nanos:
         return ms + shift_ms
     if has_fraction:
@@ -147,7 +149,8 @@ def _matched_nanos(groups: dict[str, Any], zone: tzinfo, round_up: bool, has_yea
     if has_year_zero and groups.get("year") == "0000":  # `datetime` starts at year 1.
         groups["year"] = _CYCLE_YEARS
         shift_ms = _CYCLE_MS
-    nanos = (_to_ms(matched_time(groups, zone, round_up)) - shift_ms) * NANOS_PER_MS
+    moment = matched_time(groups, zone, round_up)
+    nanos = (_to_ms(moment) - shift_ms) * NANOS_PER_MS
     if fraction := groups.get("fraction"):
         return nanos + int(fraction.ljust(_NANOS_DIGITS, "0"))
     if round_up:
@@ -166,7 +169,7 @@ def parse_date_math(
     is_local_epoch: bool = False,
 ) -> int:
     """Parses a date or an expression such as `now-1d/d` or `2024-01-01||+1M`. With `nanos`, returns nanoseconds."""
-    extra_nanos = 0
+    extra_nanos = 0  # The part of the date below a millisecond.
     if text.startswith("now"):
         ms = now_ms
         math = text.removeprefix("now")
@@ -176,6 +179,7 @@ def parse_date_math(
         ms = parse_date(anchor, formats, zone, rounds_anchor, nanos=nanos, is_local_epoch=is_local_epoch)
         if nanos:
             ms, extra_nanos = divmod(ms, NANOS_PER_MS)
+    # Any text that remains after the operations are removed is invalid.
     if len(math) > FORMAT_LENGTH_MAX or _MATH.sub("", math):
         raise ValueError(f"failed to parse the date math [{math}]")
     for amount, unit in _MATH.findall(math):
@@ -227,7 +231,8 @@ def _cycles(ms: int) -> int:
 
 def _add_months(moment: datetime, months: int) -> datetime:
     """Adds months. A day that the resulting month lacks becomes its last day."""
-    year, month_index = divmod(moment.year * 12 + moment.month - 1 + months, 12)
+    months_since_year_zero = moment.year * 12 + moment.month - 1
+    year, month_index = divmod(months_since_year_zero + months, 12)
     month = month_index + 1
     _, last_day = calendar.monthrange(year, month)
     return moment.replace(year, month, min(moment.day, last_day))

@@ -116,7 +116,7 @@ class Parser(msgspec.Struct, gc=False):
                 if is_plain_value:
                     values[key] = [value]
                 else:
-                    self._visit("", key, value, root, False)
+                    self._visit("", key, value, root, is_copy=False)
         if self.mapping.constants:
             self._add_constants()
         return self
@@ -254,9 +254,9 @@ class Parser(msgspec.Struct, gc=False):
             if target.type in STRUCTURED_TYPES:
                 self._add_structured(target, target_value, node)
             elif field.completion is not None and isinstance(target_value, dict):
-                self._add(target, target_value.get("input"), node, True)
+                self._add(target, target_value.get("input"), node, is_copy=True)
             else:
-                self._add_scalar(target, target_value, node, value is None)
+                self._add_scalar(target, target_value, node, is_null_value=value is None)
             if self.size > self.size_max:
                 self._reject_size()
                 return
@@ -272,7 +272,7 @@ class Parser(msgspec.Struct, gc=False):
             value = _value_for_empty_string(field)
         if value is None:
             return
-        if field.key[0] == UNINDEXED:
+        if field.key[0] == UNINDEXED:  # The first character of a key is the field's kind.
             if field.searchable and (field.type == "binary" or field.missing):
                 node.marks.add(f"has:{field.key}")
             return
@@ -310,14 +310,16 @@ class Parser(msgspec.Struct, gc=False):
                 self._reject(f"field [{field.name}] has a term longer than {TERM_BYTES_MAX} bytes", ILLEGAL_ARGUMENT)
             return
         node.values.setdefault(field.name, []).append(converted)
-        if not converted and field.has_signed_zero and is_negative(value):
+        is_negative_zero = not converted and field.has_signed_zero and is_negative(value)
+        if is_negative_zero:
             node.negative_zeros[field.name] = node.negative_zeros.get(field.name, 0) + 1
 
     def _add_structured(self, field: Field, value: Any, node: Node) -> None:
         if value is None:
             return
         is_array = isinstance(value, list)
-        if not self._count(ITEM_SIZE * len(value) if is_array else ITEM_SIZE):
+        item_count = len(value) if is_array else 1
+        if not self._count(ITEM_SIZE * item_count):
             return
         if field.name not in node.values and not self._count_path(field.name):
             return
@@ -328,7 +330,8 @@ class Parser(msgspec.Struct, gc=False):
                 return
         try:
             parsed = parse_structured(field, value)
-            check_value_count(field, len(node.values.get(field.name, ())) + 1)
+            earlier_values = node.values.get(field.name, ())
+            check_value_count(field, len(earlier_values) + 1)
         except ValueError as error:
             self._reject_malformed(field, error)
             return
@@ -340,6 +343,7 @@ class Parser(msgspec.Struct, gc=False):
         node.values.setdefault(field.name, []).extend(parsed)
 
     def _copy(self, field: Field, value: Any, node: Node) -> None:
+        """Adds a value to each target of `copy_to`, in this node or in the ancestor that has the target's scope."""
         for path in field.copy_to:
             if self.size > self.size_max:
                 return
@@ -349,9 +353,9 @@ class Parser(msgspec.Struct, gc=False):
             while owner.parent is not None and owner.scope != scope:
                 owner = owner.parent
             if target is not None:
-                self._add(target, value, owner, True)
+                self._add(target, value, owner, is_copy=True)
             elif self._count(ITEM_SIZE) and self._count_path(path):
-                self._visit("", path, value, owner, True)
+                self._visit("", path, value, owner, is_copy=True)
 
     def _add_constants(self) -> None:
         for node, field in product(self.nodes, self.mapping.constants):

@@ -51,7 +51,10 @@ With an analyzer other than `standard`, each term counts as two characters.
 REPEATS_MARK = "repeats:"
 COPIES_MAX = 2
 REPEATS_MAX = 64
-"""A text field F is marked `repeats:F` if a term has more copies at one position, or it has more repetitions in all."""
+"""A text field F is marked `repeats:F` if it exceeds either limit.
+
+They apply to the copies of one term at one position, and to the total number of such duplicates.
+"""
 MARKS = "k:_marks"
 """Keywords that describe a document: `path:P` (its nested path), `has:F` (a text field) and `many:F` (an array).
 
@@ -159,11 +162,13 @@ class Field:
             return int(number)
         try:
             if self.type == "scaled_float":
-                return math.floor(float(number) * self.scaling_factor + 0.5) / self.scaling_factor
+                scaled = math.floor(float(number) * self.scaling_factor + 0.5)  # It rounds half up.
+                return scaled / self.scaling_factor
             if self.type == "rank_feature":
                 return _feature(float(number), self.positive_score_impact)
             encoding = _FLOAT_ENCODINGS[self.type]
-            rounded: float = encoding.unpack(encoding.pack(float(number)))[0]
+            packed = encoding.pack(float(number))  # Packing rounds the number to the precision of the type.
+            rounded: float = encoding.unpack(packed)[0]
         except OverflowError:
             raise self._out_of_range(value) from None
         return 0.0 if rounded == 0 else rounded  # See `MARKS` for -0.0.
@@ -213,8 +218,9 @@ def _feature(number: float, has_positive_impact: bool) -> float:
     if number > 0 and math.isfinite(1 / number):
         bits = float32_bits(number if has_positive_impact else 1 / number)
         exponent = bits >> _FLOAT32_MANTISSA_BITS
-        if exponent != 0:
-            return float32_from_bits(bits >> _FEATURE_DROPPED_BITS << _FEATURE_DROPPED_BITS)
+        if exponent != 0:  # Zero and the subnormal floats have the exponent 0.
+            significant_bits = bits >> _FEATURE_DROPPED_BITS
+            return float32_from_bits(significant_bits << _FEATURE_DROPPED_BITS)
     raise ValueError(f"the value must be a positive normal float, but found [{number}]")
 
 

@@ -65,10 +65,14 @@ def stop_filter(options: Options, is_first_format: bool) -> TokenFilter:
             raise SearchError(ILLEGAL_ARGUMENT, reason)
         if "_cjk_" in words:
             words += CJK_STOP_WORDS
-        word_sets = [_iso_stop_words(code, ignores_case) for name, code in _ISO_STOP_WORDS.items() if name in words]
+        for name, code in _ISO_STOP_WORDS.items():
+            if name in words:
+                word_sets.append(_iso_stop_words(code, ignores_case))
     languages = [language for name, language in _NATIVE_STOP_WORDS.items() if name in words]
+    # A native filter returns an empty string for a stop word.
     native_filters = [native_filter("stopword", language) for language in languages]
-    if len(words) == 1 and native_filters and not ignores_case:
+    is_one_native_list = len(words) == 1 and len(native_filters) == 1
+    if is_one_native_list and not ignores_case:
         return changing_terms(native_filters[0])
     if ignores_case:
         words = [word.lower() for word in words]

@@ -70,10 +70,17 @@ _ALPHABETIC_END = 0x40001
 @cache
 def _alphabetic_ranges(escape: str) -> str:
     """Returns the members of a class for `\\p{Alphabetic}` or `\\P{Alphabetic}`. RE2 lacks this property."""
-    runs = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(f"{escape}{{Alphabetic}}+")).build()
+    # tantivy knows the property, so it splits a text of the code points, in order, into the runs that match.
+    tokenizer = tantivy.Tokenizer.regex(f"{escape}{{Alphabetic}}+")
+    analyzer = tantivy.TextAnalyzerBuilder(tokenizer).build()
     codes = chain(range(_SURROGATES.start), range(_SURROGATES.stop, _ALPHABETIC_END), [sys.maxunicode])
     characters = array("I", codes).tobytes().decode("utf-32")
-    return "".join(rf"\x{{{ord(run[0]):x}}}-\x{{{ord(run[-1]):x}}}" for run in runs.analyze(characters))
+    ranges = []
+    for run in analyzer.analyze(characters):
+        first = ord(run[0])
+        last = ord(run[-1])
+        ranges.append(rf"\x{{{first:x}}}-\x{{{last:x}}}")
+    return "".join(ranges)
 
 
 def _translate_property(escape: str, name: str, in_class: bool) -> str:
@@ -104,7 +111,8 @@ def _translate(pattern: str) -> str:
         opens_class = text.startswith("[")
         if in_class and (opens_class or text == "&&"):
             raise unsupported(f"a nested character class in the pattern [{pattern}]")
-        if text.startswith("(") and not in_class:  # In RE2, the flag makes repetitions lazy.
+        sets_flag_u = text.startswith("(") and not in_class
+        if sets_flag_u:  # In RE2, the flag makes repetitions lazy.
             raise unsupported(f"the flag [U] in the pattern [{pattern}]")
         if opens_class:
             in_class = True
@@ -223,7 +231,9 @@ class Pattern:
             start, end = match.span()
             if not _is_inside_character(data, start):  # `\B` also matches between the bytes of a character.
                 spans = [match.span(group) for group in range(self.groups + 1)]
-                yield spans if is_ascii else [(to_character(first), to_character(last)) for first, last in spans]
+                if not is_ascii:
+                    spans = [(to_character(first), to_character(last)) for first, last in spans]
+                yield spans
             if start == end:  # The next search must not find the same empty match.
                 end += 1
             while _is_inside_character(data, end):

@@ -188,9 +188,11 @@ def public_settings(settings: dict[str, Any]) -> dict[str, Any]:
 
 def default_settings(settings: dict[str, Any]) -> dict[str, Any]:
     """Returns the default values of the settings that an index does not set."""
-    defaults = {name: as_text(value) for name, value in (LIMITS | FLAGS).items()} | _ONLY_DEFAULTS
+    defaults = {name: as_text(value) for name, value in (LIMITS | FLAGS).items()}
+    defaults |= _ONLY_DEFAULTS
     defaults["refresh_interval"] = "1s"
-    return nest_settings({name: value for name, value in defaults.items() if _lookup(settings, name) is None})
+    unset = {name: value for name, value in defaults.items() if _lookup(settings, name) is None}
+    return nest_settings(unset)
 
 
 def merge_settings(current: dict[str, Any], update: Any, *, static: bool = True) -> dict[str, Any]:

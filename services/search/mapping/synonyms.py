@@ -187,6 +187,7 @@ class SynonymBuilder:
     def build(self, options: Options, is_graph: bool) -> Synonyms:
         expands = options.flag("expand", True)
         options.choice("format", ("solr",), "solr")
+        # These two options are accepted and ignored.
         options.get("lenient")
         options.get("updateable")
         parse = _parse_first_format_rules if self._is_first_format else _parse_rules
@@ -200,12 +201,14 @@ class SynonymBuilder:
             elif len(sources) > 1 or self._is_first_format:
                 targets = sources
             else:
-                continue
+                continue  # A single phrase has no synonyms.
             if not targets and not self._is_first_format:
                 continue
             self._count(_PAIR_BYTES * len(sources) * len(targets))
             for source in until_deadline(sources):
-                ordered = _with_original_placed(targets, source, is_graph) if rule.right is None else targets
+                ordered = targets
+                if rule.right is None:
+                    ordered = _with_original_placed(targets, source, is_graph)
                 rules.setdefault(source, []).extend(ordered)
         for source, targets in until_deadline(rules.items()):
             rules[source] = list(dict.fromkeys(targets))
