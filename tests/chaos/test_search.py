@@ -15,7 +15,9 @@ from typing import Any
 
 import pytest
 
+from services.search.engine.real.merges import MERGED_SEGMENTS_MIN
 from services.search.indexing.local_shard import DIRECTORY
+from services.search.indexing.writers import IDLE_S
 from tests.conformance.clusters import ORRERY, OrreryCluster, orrery_skip_reason, refuses_connections, wait_for
 from tests.conformance.search.peer import send
 from tests.unit.free_ports import free_port
@@ -25,6 +27,7 @@ WAIT_S_MAX = 100
 SHARDS = 2
 DISK_BYTES = 128 << 20
 RESERVE_BYTES = DISK_BYTES // 10
+FILLER = "filler"
 
 
 @contextmanager
@@ -116,9 +119,14 @@ def node_on_small_disk(folder: Path) -> Iterator[tuple[str, Path]]:
             node.kill()
 
 
+def leave_free(disk: Path, free_bytes: int) -> None:
+    """Takes all other space, as another program would."""
+    with (disk / FILLER).open("ab") as file:
+        os.posix_fallocate(file.fileno(), file.tell(), shutil.disk_usage(disk).free - free_bytes)
+
+
 def test_a_full_disk_rejects_writes_and_allows_searches_and_deletions(tmp_path: Path) -> None:
     with node_on_small_disk(tmp_path) as (url, disk):
-        filler = disk / "filler"
         acknowledged = set()
 
         def call(method: str, path: str, *lines: object) -> Any:
@@ -139,16 +147,12 @@ def test_a_full_disk_rejects_writes_and_allows_searches_and_deletions(tmp_path: 
                 WAIT_S_MAX,
             )
 
-        def leave_free(free_bytes: int) -> None:
-            with filler.open("ab") as file:
-                os.posix_fallocate(file.fileno(), file.tell(), shutil.disk_usage(disk).free - free_bytes)
-
         wait_for("the node accepts writes", lambda: "_id" in call("PUT", "/old/_doc/1?refresh", {}), WAIT_S_MAX)
         assert write_batch() is None
         wait_until_searchable()
 
         # The node's own writes take the last space above the reserve.
-        leave_free(RESERVE_BYTES + 300_000)
+        leave_free(disk, RESERVE_BYTES + 300_000)
         while (rejected := write_batch()) is None:
             time.sleep(0.05)
         assert rejected["status"] == 429
@@ -156,7 +160,7 @@ def test_a_full_disk_rejects_writes_and_allows_searches_and_deletions(tmp_path: 
         wait_until_searchable()
 
         # Another program takes more than half of the reserve.
-        leave_free(RESERVE_BYTES * 45 // 100)
+        leave_free(disk, RESERVE_BYTES * 45 // 100)
         time.sleep(1)  # The node checks the free space periodically.
         assert call("DELETE", f"/notes/_doc/{acknowledged.pop()}")["result"] == "deleted"
         wait_until_searchable()
@@ -164,9 +168,42 @@ def test_a_full_disk_rejects_writes_and_allows_searches_and_deletions(tmp_path: 
         indexes = disk / "data" / DIRECTORY
         wait_for("the files of the index are deleted", lambda: len([*indexes.iterdir()]) == 1, WAIT_S_MAX)
 
-        leave_free(0)
+        leave_free(disk, 0)
         assert call("GET", "/notes/_count?q=text:word")["count"] == len(acknowledged)
 
-        filler.unlink()
+        (disk / FILLER).unlink()
         wait_for("the node accepts writes again", lambda: write_batch() is None, WAIT_S_MAX)
         wait_until_searchable()
+
+
+def test_a_merge_does_not_take_the_space_that_deletions_need(tmp_path: Path) -> None:
+    with node_on_small_disk(tmp_path) as (url, disk):
+
+        def call(method: str, path: str, *lines: object) -> Any:
+            return send(method, path, *lines, server=url)
+
+        def wait_for_count(expected: int) -> None:
+            wait_for("the count is right", lambda: call("GET", "/notes/_count").get("count") == expected, WAIT_S_MAX)
+
+        # The subfields make the index much larger than the records. The next segment starts a merge that does not fit.
+        subfields = {f"copy{number}": {"type": "text"} for number in range(5)}
+        body = {"mappings": {"properties": {"text": {"type": "text", "fields": subfields}}}}
+        wait_for("the node accepts writes", lambda: call("PUT", "/notes", body).get("acknowledged"), WAIT_S_MAX)
+        segments = MERGED_SEGMENTS_MIN - 1
+        for number in range(segments):
+            call("PUT", f"/notes/_doc/{number}?refresh", {"text": os.urandom(256 << 10).hex(" ", 16)})
+            wait_for_count(number + 1)
+        time.sleep(2 * IDLE_S)  # The node flushes its records and drops its log.
+        leave_free(disk, RESERVE_BYTES * 3 // 2)
+        time.sleep(1)  # The node checks the free space periodically.
+
+        assert call("PUT", "/notes/_doc/last", {"text": "word"})["result"] == "created"
+        end_s = time.monotonic() + 2 * IDLE_S
+        while time.monotonic() < end_s:
+            assert shutil.disk_usage(disk).free > RESERVE_BYTES // 2
+            time.sleep(0.005)
+        assert call("DELETE", "/notes/_doc/0")["result"] == "deleted"
+
+        (disk / FILLER).unlink()
+        call("POST", "/notes/_refresh")
+        wait_for_count(segments)

@@ -162,6 +162,9 @@ class SearchIndex(Protocol):
     async def is_merging(self) -> bool:
         """Returns whether a merge is due or running. Uncommitted changes or a failed merge can look the same."""
 
+    async def merge_bytes(self, new_documents: int) -> int:
+        """Returns the size of the segments that can be merged after a commit that adds `new_documents`."""
+
     async def close(self) -> None:
         """Discards uncommitted changes, waits for merges and releases the writer.
 

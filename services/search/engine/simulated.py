@@ -214,6 +214,9 @@ class SimulatedIndex:
     async def is_merging(self) -> bool:
         return False
 
+    async def merge_bytes(self, new_documents: int) -> int:
+        return 0
+
     async def close(self) -> None:
         self._pending = []
 

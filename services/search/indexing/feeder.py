@@ -29,7 +29,7 @@ from services.search.errors import ShardNotLocal
 from services.search.indexing.batch import ChangeBatch
 from services.search.indexing.local_shard import DIRECTORY, IndexState, LocalShard
 from services.search.indexing.registry import COMMIT_INTERVAL_S, ShardRegistry
-from services.search.indexing.writers import IDLE_S, Writers
+from services.search.indexing.writers import IDLE_S, Writers, count_documents, source_bytes
 from services.search.metrics import SearchMetrics
 from services.search.store.records import Change, Header, Records, group_of
 
@@ -46,6 +46,8 @@ DEFERRED_COMMIT_S = 10.0
 RETRY_PAUSE_S = 2.0
 FULL_DISK_RETRY_PAUSE_S = 30.0
 """The pause after a failure on a full disk. Each attempt can take the space that deletions need."""
+FLUSH_WAIT_S = 1.0
+"""The longest wait for a flush of the records, which can itself wait for disk space."""
 SCRUB_INTERVAL_S = 3600.0
 
 _log = logging.getLogger(__name__)
@@ -69,7 +71,7 @@ class Feeder(ShardRegistry):
         self._catalog = catalog
         self._free_space = free_space
         self._metrics = metrics
-        self._writers = Writers(self.shards, self._now_s, free_space, metrics)
+        self._writers = Writers(self.shards, self._now_s, free_space, self._unflushed_bytes, metrics)
         self._next_commit_s = inf
         """The earliest time at which a shard that this pass skipped after a recent commit can commit again."""
 
@@ -118,6 +120,23 @@ class Feeder(ShardRegistry):
     async def close(self) -> None:
         for shard in self.shards.values():
             await shard.close()
+
+    async def keep_records_out_of_reserve(self) -> None:
+        """Flushes the records before they outgrow the unreserved space, so that writes are rejected in time."""
+        if not self._free_space.has_space_for(self._unflushed_bytes()):
+            await self._flush_records()
+
+    async def _flush_records(self) -> None:
+        if self._free_space.reject_reason:  # The node flushes a full disk periodically.
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FLUSH_WAIT_S):
+                await self._groups.release_idle_memory(log_bytes_max=1)  # The limit selects every group with a log.
+        await self._free_space.check()
+
+    def _unflushed_bytes(self) -> int:
+        """Returns the size of the applied writes that are on the disk only in the Raft log."""
+        return sum(group.replica.group.since_snapshot.size_bytes for group in self._groups.shards)
 
     def _pause_s(self) -> float:
         """Returns the longest time until the next pass."""
@@ -256,8 +275,12 @@ class Feeder(ShardRegistry):
     async def _advance(self, shard: LocalShard, index: SearchIndex, entry: Index, header: Header) -> None:
         """Writes one batch, and commits if it was the last one."""
         changes = self.records(shard.key).changes(shard.key, shard.position, BATCH_CHANGES_MAX, BATCH_BYTES_MAX)
-        if self._writers.is_disk_low() and not _may_use_last_space(changes, header):
-            await self._pause(shard, index)
+        if not await self._writers.claim_space(shard, index, changes):
+            if shard.is_buffering:
+                await self._writers.flush(shard, index)  # The buffer can take less space than it has claimed.
+                self._wake.set()
+            else:
+                await self._pause(shard, index)
             return
         try:
             await self._write(shard, index, entry, changes)
@@ -285,18 +308,22 @@ class Feeder(ShardRegistry):
         mapping = await self._catalog.mapping(entry)
         batch = ChangeBatch(mapping, changes, BUFFERED_BYTES_MAX - shard.buffered_bytes, index.entry_bytes)
         await index.write(batch.convert)
-        shard.position = changes[batch.count - 1].sequence
+        written = changes[: batch.count]
+        shard.position = written[-1].sequence
+        shard.buffered_documents += count_documents(written)
+        shard.buffered_source_bytes += source_bytes(written)
         shard.buffered_bytes += batch.size_bytes
         self._metrics.indexed.inc(batch.count)
 
     async def _pause(self, shard: LocalShard, index: SearchIndex) -> None:
-        """Makes a shard wait for disk space. An incomplete index is deleted if the Raft log waits for space too."""
-        if self._free_space.is_exhausted and shard.is_dirty and not shard.stored_watermark:
+        """Makes a shard wait for disk space. An incomplete index is deleted if deletions need its space."""
+        if self._writers.deletions_lack_space() and shard.is_dirty and not shard.stored_watermark:
             shard.snapshot = None
             await shard.close()
             await self._indexes.remove(shard.directory)
         else:
             await self._writers.pause(shard, index)
+            await self._flush_records()  # They can take less space than the claim has left for them.
         shard.retry_s = self._now_s() + RETRY_PAUSE_S
 
     def _may_defer_commit(self, shard: LocalShard, header: Header) -> bool:
@@ -322,12 +349,3 @@ class Feeder(ShardRegistry):
     def is_complete(self, shard: LocalShard, header: Header) -> bool:
         """Returns whether the written changes are a state of the shard, so that they may be committed."""
         return shard.position >= header.sequence
-
-
-def _may_use_last_space(changes: list[Change], header: Header) -> bool:
-    """Returns whether a batch is written although the disk is low, so that deletions still become searchable.
-
-    That holds for a batch of deletions, and for a shard's last batch, which can have documents before its deletions.
-    """
-    is_last = changes[-1].sequence >= header.sequence
-    return is_last or not any(change.source for change in changes)

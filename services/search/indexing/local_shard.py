@@ -68,6 +68,12 @@ class LocalShard:
     """The sequence number at the first search of a replica that has moved here. Every search must cover it."""
     buffered_bytes: int = 0
     """The size of the batches in the writer's memory. It is 0 outside the state `BUFFERING`."""
+    buffered_documents: int = 0
+    """The number of documents in those batches."""
+    buffered_source_bytes: int = 0
+    """The size of the sources of those documents."""
+    claimed_bytes: int = 0
+    """The disk space that the writer may still take for its commit and merges. It is 0 without a writer."""
     deleted_share: float = 0.0
     """The share of deleted rows in the latest snapshot, or 0 once the feeder has considered a rebuild for them."""
 
@@ -134,6 +140,10 @@ class LocalShard:
             raise InvalidTransition(f"{self.directory} cannot change from {self.state.name} to {state.name}")
         self.state = state
         self.buffered_bytes = 0
+        self.buffered_documents = 0
+        self.buffered_source_bytes = 0
+        if not self.has_writer:
+            self.claimed_bytes = 0
 
     def covers(self, sequence: int) -> bool:
         """Returns whether the snapshot includes the change with this sequence number."""

@@ -1,4 +1,7 @@
-"""Delays the writers of a shard whose index is far behind, so that the feeder can reach the end and commit."""
+"""Delays the writers of a shard whose index is far behind, so that the feeder can reach the end and commit.
+
+On a nearly full disk, writers also wait for a flush of the records.
+"""
 
 import asyncio
 
@@ -26,6 +29,7 @@ class WriteThrottle:
 
     async def wait(self, key: bytes, writes: int) -> None:
         """Delays a batch of writes if necessary."""
+        await self._feeder.keep_records_out_of_reserve()
         if self._feeder.is_local(key):
             is_behind = self._feeder.is_far_behind(key)
         else:

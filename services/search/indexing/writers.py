@@ -2,17 +2,21 @@
 
 Each open writer takes tens of megabytes and several threads, so a node keeps few of them. Closing a writer waits for
 its merges and would delay all other shards, so a merging writer stays open if possible.
+
+Index files must not take the space that deletions need. A writer cannot be stopped once it has documents, and even
+closing it writes them. It therefore claims the space for its commit and merges before it receives a batch.
 """
 
 import logging
 from collections.abc import Callable, Mapping
 
 from cluster.service.free_space import FreeSpaceMonitor
+from cluster.service.full_disks import DELETION_RESERVE_SHARE
 from runtime.failpoints import failpoint, register
 from services.search.engine.interface import SearchIndex
 from services.search.indexing.local_shard import IndexState, LocalShard
 from services.search.metrics import SearchMetrics
-from services.search.store.records import index_id_of
+from services.search.store.records import Change, index_id_of
 from storage.garbage import is_worth_rewriting
 
 WRITERS_MAX = 4
@@ -31,6 +35,8 @@ REBUILD_BYTES_MAX = 16 << 20
 """The most live data for which that is done, because new writes become searchable only after the rebuild."""
 RESERVE_SHARE = 0.5
 """The share of the disk reserve that indexes may use, so that the last writes before a full disk become searchable."""
+DISK_BYTES_PER_SOURCE_BYTE = 3
+"""The space that is claimed for a new document. Its segment takes about half, and its copy in a merge the rest."""
 
 BEFORE_COMMIT = register("search.before_commit")
 _log = logging.getLogger(__name__)
@@ -44,11 +50,14 @@ class Writers:
         shards: Mapping[bytes, LocalShard],
         now_s: Callable[[], float],
         free_space: FreeSpaceMonitor,
+        unflushed_bytes: Callable[[], int],
         metrics: SearchMetrics,
     ) -> None:
+        """`unflushed_bytes` returns the size of the applied writes that are on the disk only in the Raft log."""
         self._shards = shards
         self._now_s = now_s
         self._free_space = free_space
+        self._unflushed_bytes = unflushed_bytes
         self._metrics = metrics
 
     def can_add_buffer(self) -> bool:
@@ -69,8 +78,32 @@ class Writers:
         return sum(shard.has_writer for shard in self._shards.values())
 
     def is_disk_low(self) -> bool:
-        """Returns whether the free space is below the threshold at which indexing pauses."""
+        """Returns whether the free space is below the share of the reserve that indexes may use."""
         return self._free_space.is_exhausted or not self._free_space.has_space_for(0, reserve_share=RESERVE_SHARE)
+
+    def deletions_lack_space(self) -> bool:
+        """Returns whether the free space is below the share of the reserve that deletions of documents may use."""
+        has_space = self._free_space.has_space_for(0, reserve_share=DELETION_RESERVE_SHARE)
+        return self._free_space.is_exhausted or not has_space
+
+    async def claim_space(self, shard: LocalShard, index: SearchIndex, changes: list[Change]) -> bool:
+        """Claims the disk space for a shard's buffer, its next batch and their merges. Returns whether they fit."""
+        documents = shard.buffered_documents + count_documents(changes)
+        needed_bytes = DISK_BYTES_PER_SOURCE_BYTE * (shard.buffered_source_bytes + source_bytes(changes))
+        needed_bytes += await index.merge_bytes(documents)
+        # Deletions that start no merge need no claim, so they become searchable on a full disk.
+        if needed_bytes:
+            others_bytes = sum(other.claimed_bytes for other in self._shards.values() if other is not shard)
+            if not self._has_space_for(needed_bytes + others_bytes):
+                return False
+        shard.claimed_bytes = needed_bytes
+        return True
+
+    def _has_space_for(self, size_bytes: int) -> bool:
+        if self._free_space.is_exhausted:
+            return False
+        # The records must be flushed in any case, so they get their space first.
+        return self._free_space.has_space_for(size_bytes + self._unflushed_bytes(), reserve_share=RESERVE_SHARE)
 
     async def commit(self, shard: LocalShard, index: SearchIndex) -> None:
         """Makes the written changes durable and searchable."""
@@ -92,19 +125,19 @@ class Writers:
         shard.committed_s = self._now_s()
         if shard.is_buffering:
             shard.enter(IndexState.WRITTEN)
+        await self._free_space.check()  # The next claim must not count the space that this commit has taken.
+        shard.claimed_bytes = await index.merge_bytes(0)
         if self._count_open() > WRITERS_MAX or self.is_disk_low():
             await self.close_writer(shard, index)
 
     async def pause(self, shard: LocalShard, index: SearchIndex) -> None:
-        """Stops updating an index for lack of disk space. It keeps its progress, and frees what its writer holds."""
+        """Stops updating an index for lack of disk space. It keeps its flushed changes, and closes its writer."""
         if shard.state is IndexState.PAUSED:
             return
         _log.warning("pausing an index until the disk has space", extra={"index": shard.directory})
         self._metrics.index_errors.inc()
         if not shard.stored_watermark:
             shard.snapshot = None  # During a rebuild, it keeps the space of the previous index's deleted files.
-        if shard.is_buffering:
-            await self.flush(shard, index)
         await self._close_now(shard, index)
         shard.enter(IndexState.PAUSED)
 
@@ -163,3 +196,13 @@ class Writers:
         is_small = size_bytes - deleted_bytes <= REBUILD_BYTES_MAX
         if is_small and is_worth_rewriting(deleted_bytes, size_bytes) and self._free_space.has_space_for(size_bytes):
             shard.must_rebuild = True
+
+
+def count_documents(changes: list[Change]) -> int:
+    """Returns the number of changes that are not deletions."""
+    return sum(1 for change in changes if change.source)
+
+
+def source_bytes(changes: list[Change]) -> int:
+    """Returns the total size of the documents."""
+    return sum(len(change.source) for change in changes)

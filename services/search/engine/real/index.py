@@ -39,7 +39,7 @@ from services.search.engine.real.checksums import (
     verify_metadata,
 )
 from services.search.engine.real.files import WRITER_HEAP_BYTES
-from services.search.engine.real.merges import has_merge
+from services.search.engine.real.merges import has_merge, merge_input_bytes
 from services.search.engine.real.scoring import Scorer, Scorers
 from services.search.engine.real.snapshot import TantivySnapshot
 from services.search.engine.real.words import separate_words
@@ -130,6 +130,9 @@ class TantivyIndex:
 
     async def is_merging(self) -> bool:
         return await self._run(lambda: has_merge(self._path))
+
+    async def merge_bytes(self, new_documents: int) -> int:
+        return await self._run(lambda: merge_input_bytes(self._path, new_documents))
 
     async def close(self) -> None:
         await self._run(self._close_writer)

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from cluster.replica import shards
+from cluster.service.full_disks import DELETION_RESERVE_SHARE
 from lab.sim.cluster import SimCluster
 from lab.sim.scenario_config import poll_until
 from net.http import parse_url
@@ -211,6 +212,46 @@ def test_a_backlog_of_deletions_does_not_wait_for_disk_space():
     run_books(steps)
 
 
+@pytest.mark.parametrize("shard_count", [1, 4])
+@patch.object(feeder, "BATCH_CHANGES_MAX", 4)
+def test_writers_buffer_no_more_documents_than_fit_on_the_disk(monkeypatch, shard_count):
+    free_bytes = 100_000
+    text = "x" * 1000
+    write = SimulatedIndex.write
+    indexes = set()
+    buffered_bytes = []
+
+    async def measuring_write(index, changes):
+        await write(index, changes)
+        indexes.add(index)
+        buffered_bytes.append(len(text) * sum(len(written._pending) for written in indexes))
+
+    async def steps(books):
+        free_space = books.cluster.services["search-1"].free_space
+        monkeypatch.setattr(free_space, "has_space_for", lambda size, **_: size <= free_bytes)
+        await books.call("PUT", "", {"settings": {"number_of_shards": shard_count}}, index="logs")
+        await books.call("POST", "/_bulk?refresh", *[{"index": {}}, {"a": text}] * 300, index="logs")
+        assert (await books.call("GET", "/_count", index="logs"))["count"] == 300
+        assert max(buffered_bytes) < free_bytes / 2
+
+    monkeypatch.setattr(SimulatedIndex, "write", measuring_write)
+    run_books(steps)
+
+
+def test_records_are_flushed_before_they_outgrow_the_unreserved_space(monkeypatch):
+    free_bytes = 50_000
+
+    async def steps(books):
+        free_space = books.cluster.services["search-1"].free_space
+        monkeypatch.setattr(free_space, "has_space_for", lambda size, **_: size <= free_bytes)
+        for _ in range(20):
+            await books.add(10, text="x" * 1000)
+        await asyncio.sleep(1)
+        assert books.replica("search-1").group.since_snapshot.size_bytes < 2 * free_bytes
+
+    run_books(steps)
+
+
 def test_a_closed_index_cannot_get_a_writer():
     with pytest.raises(InvalidTransition, match="CLOSED to BUFFERING"):
         LocalShard(b"key").enter(IndexState.BUFFERING)
@@ -305,15 +346,19 @@ def test_the_snapshot_serves_while_a_failed_rebuild_is_repeated():
 
 @patch.object(feeder, "BATCH_CHANGES_MAX", 4)
 @pytest.mark.parametrize("has_snapshot", [False, True])
-def test_a_partial_index_is_kept_on_a_low_disk_and_deleted_on_an_exhausted_one(monkeypatch, has_snapshot):
+@pytest.mark.parametrize("is_exhausted", [False, True])
+def test_a_partial_index_is_deleted_only_if_deletions_need_its_space(monkeypatch, has_snapshot, is_exhausted):
     write = SimulatedIndex.write
+
+    def has_space_only_for_deletions(size, reserve_share=0.0):
+        return reserve_share >= DELETION_RESERVE_SHARE
 
     async def steps(books):
         free_space = books.cluster.services["search-1"].free_space
 
         async def write_and_fill_disk(index, changes):
             await write(index, changes)
-            monkeypatch.setattr(free_space, "has_space_for", lambda *_, **__: False)
+            monkeypatch.setattr(free_space, "has_space_for", has_space_only_for_deletions)
 
         if has_snapshot:
             await books.add(20, "?refresh")
@@ -325,7 +370,10 @@ def test_a_partial_index_is_kept_on_a_low_disk_and_deleted_on_an_exhausted_one(m
         disk = books.cluster.members[0].disk
         assert (books.shard().snapshot, books.shard().position) == (None, 4)
         assert await disk.exists(f"{books.shard().directory}/index")
-        monkeypatch.setattr(type(free_space), "is_exhausted", True)
+        if is_exhausted:
+            monkeypatch.setattr(type(free_space), "is_exhausted", True)
+        else:
+            monkeypatch.setattr(free_space, "has_space_for", lambda *_, **__: False)
         await asyncio.sleep(5)
         assert not await disk.exists(f"{books.shard().directory}/index")
         monkeypatch.undo()

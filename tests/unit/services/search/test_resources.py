@@ -12,7 +12,7 @@ import pytest
 from services.search.engine.interface import Entry, RebuildRequired
 from services.search.engine.query import Term
 from services.search.engine.real.index import SEARCH_THREADS, TantivyIndexes
-from services.search.engine.real.merges import has_merge
+from services.search.engine.real.merges import has_merge, merge_input_bytes
 from tests.waiting import until
 
 
@@ -157,6 +157,29 @@ async def test_a_merge_is_detected_by_its_output(indexes, tmp_path):
     (tmp_path / "x" / f"{0:032x}.store").touch()
     assert await index.is_merging()
     await index.close()
+
+
+@pytest.mark.parametrize(
+    ("sizes", "new_documents", "merged_segments"),
+    [
+        ([1] * 6, 1, 0),
+        ([1] * 7, 0, 0),
+        ([1] * 7, 1, 7),
+        ([1] * 8, 0, 8),
+        ([100_000] * 7, 1, 0),
+        ([100_000] * 7, 90_000, 7),
+        ([100_000] * 7 + [1] * 7, 1, 7),
+        ([100_000] * 7 + [9000] * 7, 1, 14),
+    ],
+)
+def test_only_the_segments_that_a_commit_can_merge_need_space(tmp_path, sizes, new_documents, merged_segments):
+    segments = []
+    for number, size in enumerate(sizes):
+        segments.append({"segment_id": str(number), "max_doc": size, "deletes": None})
+        (tmp_path / f"{number}.store").write_bytes(b"x")
+    metadata = {"index_settings": {}, "schema": [], "segments": segments, "opstamp": 1}
+    (tmp_path / "meta.json").write_text(json.dumps(metadata))
+    assert merge_input_bytes(str(tmp_path), new_documents) == merged_segments
 
 
 def test_a_merge_is_detected_before_it_creates_a_file(tmp_path):
