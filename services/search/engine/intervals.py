@@ -113,7 +113,7 @@ class IntervalFinder:
         ends: set[int] = set()
         for term in terms:
             ends.update(self._positions.get(term, ()))
-        extents = [Interval(max(0, end - rule.skipped), end, covered=0) for end in sorted(ends)]
+        extents = [Interval(max(0, end - rule.skipped), end, 0) for end in sorted(ends)]
         intervals = _without_gaps(extents)
         self._count(intervals)
         return intervals

@@ -256,7 +256,8 @@ class Parser(msgspec.Struct, gc=False):
             elif field.completion is not None and isinstance(target_value, dict):
                 self._add(target, target_value.get("input"), node, is_copy=True)
             else:
-                self._add_scalar(target, target_value, node, is_null_value=value is None)
+                is_null_value = value is None
+                self._add_scalar(target, target_value, node, is_null_value)
             if self.size > self.size_max:
                 self._reject_size()
                 return
