@@ -331,10 +331,15 @@ class CatalogueRegistrar:
             if error.definite:
                 self._queue_lease_revocation(leases)
             raise
-        if not outcome.done and not outcome.is_repeated:
-            self._queue_lease_revocation(leases)
         if outcome.done:
             self._queue_lease_revocation(plan.freed)
+        elif outcome.is_repeated:
+            # An earlier attempt may have succeeded. If so, the plan's records no longer have the freed leases.
+            records = map(self.copy.get_stored, plan.writes)
+            used_leases = {record.lease for record in records if record is not None}
+            self._queue_lease_revocation([lease for lease in plan.freed if lease not in used_leases])
+        else:
+            self._queue_lease_revocation(leases)
         return outcome
 
     def _queue_lease_revocation(self, leases: Sequence[int]) -> None:

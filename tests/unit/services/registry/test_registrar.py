@@ -150,6 +150,17 @@ REQUESTS = st.lists(
     ],
     [],
 )
+@example(
+    # The removal of the check is sent twice, so only its first attempt succeeds.
+    [
+        ("register", 0, "b", "web", 1),
+        ("beat", 0, "b", "web", 0),
+        ("beat", 1, "b", "web", 0),
+        ("register", 0, "b", "web", 0),
+        ("beat", 1, "b", "web", 0),
+    ],
+    [False, False, True],
+)
 def test_requests_to_two_processes_apply_exactly_once(
     wishes: list[tuple[str, int, str, str, int]], twice: list[bool]
 ) -> None:
