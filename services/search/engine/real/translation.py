@@ -4,21 +4,19 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from heapq import nsmallest
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
-from tantivy import FieldType, Occur
+from tantivy import FieldType, Occur, Schema
 from tantivy import Query as Native
 
 from services.search.engine import field_kinds, memory
 from services.search.engine import query as q
 from services.search.engine.bm25 import idf
 from services.search.engine.deadline import check_deadline, until_deadline
-from services.search.engine.interface import QueryFailed
+from services.search.engine.interface import QueryFailed, Snapshot
+from services.search.engine.real.phrase_estimates import PhraseEstimates
 from services.search.engine.term_selection import rewrite_blended, rewrite_fuzzy
 from services.search.mapping.fields import MARKS, REPEATS_MARK
-
-if TYPE_CHECKING:
-    from services.search.engine.real.snapshot import TantivySnapshot
 
 BM25_SCALE = 2.200000047683716  # 2.2 as a 32-bit float, so that a constant score of 1 stays exact
 """tantivy multiplies BM25 scores by k1 + 1 and Lucene does not. Constant scores are scaled up, and results down."""
@@ -39,7 +37,19 @@ POSITIONS_SHARE = 0.5
 """The share of the memory limit that the positions of phrases can take at once. Further phrases run separately."""
 
 
-def translate(snapshot: "TantivySnapshot", query: q.Query, scores: bool = False) -> Native:
+class IndexView(Snapshot, Protocol):
+    """The parts of a `TantivySnapshot` that a translation reads."""
+
+    schema: Schema
+    slots: dict[str, str]
+    scored_documents: int
+    phrases: PhraseEstimates
+
+    def sorted_terms(self, slot: str) -> list[str]:
+        """Returns all terms of a field of the schema, in order."""
+
+
+def translate(snapshot: IndexView, query: q.Query, scores: bool = False) -> Native:
     """Returns tantivy's form of a query. Computed nodes have scores only with `scores`. Raises QueryFailed."""
     # The two most common queries have a single clause, whose memory does not need to be counted.
     if type(query) is q.Term:
@@ -49,7 +59,7 @@ def translate(snapshot: "TantivySnapshot", query: q.Query, scores: bool = False)
     return _Translator(snapshot).translate(query, scores)
 
 
-def numeric_range(snapshot: "TantivySnapshot", query: q.Range, *, reads_postings: bool = False) -> Native:
+def numeric_range(snapshot: IndexView, query: q.Range, *, reads_postings: bool = False) -> Native:
     """Returns a query that scans the field's column, or reads the postings of each value in the range."""
     slot = snapshot.slots[query.field]
     value_type = FieldType.Integer if field_kinds.is_integer(query.field) else FieldType.Float
@@ -62,7 +72,7 @@ def numeric_range(snapshot: "TantivySnapshot", query: q.Range, *, reads_postings
     )
 
 
-def _term_query(snapshot: "TantivySnapshot", query: q.Term) -> Native:
+def _term_query(snapshot: IndexView, query: q.Term) -> Native:
     if (slot := snapshot.slots.get(query.field)) is None:
         return Native.empty_query()
     term = Native.term_query(snapshot.schema, slot, query.value, "freq")
@@ -71,7 +81,7 @@ def _term_query(snapshot: "TantivySnapshot", query: q.Term) -> Native:
     return _with_field_idf(snapshot, term, query.field, [(0, query.value)])
 
 
-def _phrase_query(snapshot: "TantivySnapshot", query: q.Phrase) -> Native:
+def _phrase_query(snapshot: IndexView, query: q.Phrase) -> Native:
     if (slot := snapshot.slots.get(query.field)) is None:
         return Native.empty_query()
     phrase = Native.phrase_query(snapshot.schema, slot, list(query.terms))
@@ -81,7 +91,7 @@ def _phrase_query(snapshot: "TantivySnapshot", query: q.Phrase) -> Native:
     return _with_field_idf(snapshot, phrase, query.field, query.terms)
 
 
-def _with_field_idf(snapshot: "TantivySnapshot", query: Native, field: str, terms: list[tuple[int, str]]) -> Native:
+def _with_field_idf(snapshot: IndexView, query: Native, field: str, terms: list[tuple[int, str]]) -> Native:
     """Replaces tantivy's IDF of some terms by Lucene's, which counts only the documents that have the field."""
     field_documents = snapshot.field_documents(field)
     if field_documents == snapshot.scored_documents:
@@ -100,7 +110,7 @@ class _Translator:
 
     __slots__ = ("_position_bytes", "_snapshot", "_term_bytes")
 
-    def __init__(self, snapshot: "TantivySnapshot") -> None:
+    def __init__(self, snapshot: IndexView) -> None:
         self._snapshot = snapshot
         self._term_bytes = 0
         self._position_bytes = 0
