@@ -195,8 +195,7 @@ def _check_target(check: CheckDefinition, field: str) -> None:
             raise InvalidRequest(f"{name}: not a URL of http or https ({_quote_truncated(check.target)})")
         _check_http_request(check, field)
         return
-    pattern = _HOST_PORT if check.kind is CheckKind.TCP else _GRPC_TARGET
-    match = pattern.fullmatch(check.target)
+    match = _HOST_PORT.fullmatch(check.target) if check.kind is CheckKind.TCP else _GRPC_TARGET.fullmatch(check.target)
     if match is None:
         raise InvalidRequest(f"{name}: not host:port ({_quote_truncated(check.target)})")
     _check_number(f"{name}: the port", int(match["port"]), 1, limits.PORT_MAX)

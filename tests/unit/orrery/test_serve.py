@@ -68,6 +68,7 @@ def test_serve_imports_no_other_commands() -> None:
     loaded = set(eval(done.stdout))
     assert loaded == {
         "orrery",
+        "orrery.node",
         "orrery.node.serve",
         "orrery.node.log_file",
         "plugin",
