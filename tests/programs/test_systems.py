@@ -26,7 +26,7 @@ SYSTEMS = [name for name in APPLICATIONS if name not in ("cart", "crawler", "iso
 """The applications with two workers. `test_cart.py` kills and partitions the cart's three, `test_crawler.py` tests
 the crawler, and `tests/conformance/postgres/test_isolation_example.py` tests the isolation example.
 """
-LINES_MAX = 450
+LINES_MAX = 500
 VICTIMS = ("kv-1", "broker-1", "cache-1", "objects-1", "registry-1", "kv-2", "broker-2", "cache-2", "lock-1", "kv-3")
 
 pytestmark = pytest.mark.timeout(RUN_S + 240)
