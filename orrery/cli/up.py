@@ -299,8 +299,7 @@ def _report_exit(supervisor: Supervisor, state: ClusterState, name: str) -> None
     if desired != "running":
         print(f"{name} was {desired} by another command.", flush=True)
         return
-    child = supervisor.children.get(name)
-    code = child.returncode if child is not None else None
+    code = supervisor.exit_code(name)
     log_tail = "\n".join(f"  {name} | {line}" for line in supervisor.log_tail(state, name))
     print_error(f"{name} crashed (exit code {code}); `orrery start {name}` starts it again.\n{log_tail}")
 

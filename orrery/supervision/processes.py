@@ -8,6 +8,7 @@ import gc
 import os
 import signal
 import sys
+import threading
 import time
 import traceback
 from collections.abc import Callable, Mapping
@@ -72,6 +73,8 @@ class ChildProcess:
         self.pid = pid
         self.returncode: int | None = None
         """The exit code as in `subprocess.Popen`: negative for a signal, or None while the process runs."""
+        self._reaping = threading.Lock()
+        """Only one call of `waitpid` gets the exit code, so other threads must wait until it is stored."""
 
     def poll(self) -> int | None:
         """Reaps the process if it has exited, without blocking, and returns `returncode`."""
@@ -81,7 +84,9 @@ class ChildProcess:
         return self._wait(0)
 
     def _wait(self, options: int) -> int | None:
-        if self.returncode is None:
+        with self._reaping:
+            if self.returncode is not None:
+                return self.returncode
             try:
                 reaped_pid, status = os.waitpid(self.pid, options)
             except ChildProcessError:  # It has been reaped elsewhere, so its exit code is unknown.
@@ -89,7 +94,7 @@ class ChildProcess:
                 status = 0
             if reaped_pid:
                 self.returncode = os.waitstatus_to_exitcode(status)
-        return self.returncode
+            return self.returncode
 
 
 def fork(

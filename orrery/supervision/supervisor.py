@@ -104,6 +104,11 @@ class Supervisor:
     def is_running(self, node: NodeState) -> bool:
         return is_alive(node.pid, node.start)
 
+    def exit_code(self, name: str) -> int | None:
+        """Returns a node's exit code, or None if it is running or another process started it."""
+        child = self.children.get(name)
+        return child.poll() if child is not None else None
+
     def running_nodes(self, state: ClusterState) -> list[str]:
         return [name for name, node in state.nodes.items() if self.is_running(node)]
 
@@ -428,7 +433,7 @@ class Supervisor:
         return True
 
     def _early_exit_error(self, state: ClusterState, name: str) -> "NodeFailed":
-        code = self.children[name].returncode if name in self.children else None
+        code = self.exit_code(name)
         if code is None:
             how = ""
         elif code >= 0:
