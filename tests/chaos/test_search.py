@@ -1,6 +1,7 @@
 """Kills real search processes and fills their disks. The simulator cannot test tantivy's own files."""
 
 import os
+import re
 import shutil
 import subprocess
 import threading
@@ -12,6 +13,7 @@ from http.client import HTTPException
 from itertools import count
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 
@@ -96,8 +98,8 @@ def test_acknowledged_documents_survive_kills_and_a_deleted_index_directory(tmp_
 
 
 @contextmanager
-def node_on_small_disk(folder: Path) -> Iterator[tuple[str, Path]]:
-    """Runs one node on a tmpfs in its own mount namespace. Yields its URL, and a path to the tmpfs from outside."""
+def node_on_small_disk(folder: Path) -> Iterator[tuple[str, str, Path]]:
+    """Runs one node on a tmpfs in its own mount namespace. Yields its URL, its metrics' URL and a path to the tmpfs."""
     disk = folder / "disk"
     disk.mkdir()
     script = f'mount -t tmpfs -o size={DISK_BYTES} orrery-test "$0" && exec "$@"'
@@ -105,16 +107,17 @@ def node_on_small_disk(folder: Path) -> Iterator[tuple[str, Path]]:
     if not shutil.which("unshare") or subprocess.run([*on_small_disk, "true"], check=False).returncode:
         pytest.skip("a small disk cannot be mounted here: `unshare --mount` and root are needed")
     address = f"127.0.0.1:{free_port()}"
+    admin_address = f"127.0.0.1:{free_port()}"
     config = folder / "search.toml"
     config.write_text(
-        f'[admin]\nlisten = "127.0.0.1:{free_port()}"\n'
+        f'[admin]\nlisten = "{admin_address}"\n'
         f'[search]\nlisten = "{address}"\nmembers = ["search-1=127.0.0.1:{free_port()}"]\n'
     )
     serve = [ORRERY, "serve", "search", "--config", config, "--data-dir", disk / "data"]
     with subprocess.Popen([*on_small_disk, *serve]) as node:
         try:
             wait_for("the node listens", lambda: not refuses_connections(address), WAIT_S_MAX)
-            yield f"http://{address}", Path(f"/proc/{node.pid}/root{disk}")
+            yield f"http://{address}", f"http://{admin_address}/metrics", Path(f"/proc/{node.pid}/root{disk}")
         finally:
             node.kill()
 
@@ -125,8 +128,19 @@ def leave_free(disk: Path, free_bytes: int) -> None:
         os.posix_fallocate(file.fileno(), file.tell(), shutil.disk_usage(disk).free - free_bytes)
 
 
+def wait_until_node_sees(metrics_url: str, *, free_bytes_below: int) -> None:
+    """Waits for the node's periodic check of the free space."""
+
+    def is_seen() -> bool:
+        with urlopen(metrics_url) as response:
+            free_bytes = re.search(r"^orrery_disk_free_bytes\S* (\S+)", response.read().decode(), re.MULTILINE)[1]
+        return float(free_bytes) < free_bytes_below
+
+    wait_for("the node has checked the free space", is_seen, WAIT_S_MAX)
+
+
 def test_a_full_disk_rejects_writes_and_allows_searches_and_deletions(tmp_path: Path) -> None:
-    with node_on_small_disk(tmp_path) as (url, disk):
+    with node_on_small_disk(tmp_path) as (url, metrics_url, disk):
         acknowledged = set()
 
         def call(method: str, path: str, *lines: object) -> Any:
@@ -161,7 +175,7 @@ def test_a_full_disk_rejects_writes_and_allows_searches_and_deletions(tmp_path: 
 
         # Another program takes more than half of the reserve.
         leave_free(disk, RESERVE_BYTES * 45 // 100)
-        time.sleep(1)  # The node checks the free space periodically.
+        wait_until_node_sees(metrics_url, free_bytes_below=RESERVE_BYTES * 3 // 4)
         assert call("DELETE", f"/notes/_doc/{acknowledged.pop()}")["result"] == "deleted"
         wait_until_searchable()
         assert call("DELETE", "/old")["acknowledged"]
@@ -177,7 +191,7 @@ def test_a_full_disk_rejects_writes_and_allows_searches_and_deletions(tmp_path: 
 
 
 def test_a_merge_does_not_take_the_space_that_deletions_need(tmp_path: Path) -> None:
-    with node_on_small_disk(tmp_path) as (url, disk):
+    with node_on_small_disk(tmp_path) as (url, metrics_url, disk):
 
         def call(method: str, path: str, *lines: object) -> Any:
             return send(method, path, *lines, server=url)
@@ -195,7 +209,7 @@ def test_a_merge_does_not_take_the_space_that_deletions_need(tmp_path: Path) -> 
             wait_for_count(number + 1)
         time.sleep(2 * IDLE_S)  # The node flushes its records and drops its log.
         leave_free(disk, RESERVE_BYTES * 3 // 2)
-        time.sleep(1)  # The node checks the free space periodically.
+        wait_until_node_sees(metrics_url, free_bytes_below=RESERVE_BYTES * 3)
 
         assert call("PUT", "/notes/_doc/last", {"text": "word"})["result"] == "created"
         end_s = time.monotonic() + 2 * IDLE_S
