@@ -23,6 +23,8 @@ class FaultHints(msgspec.Struct, kw_only=True):
     """False for a read, and for a script or transaction that has only read."""
     is_in_transaction: bool = False
     """Whether its connection has an open transaction after it. A write then takes effect only with a later commit."""
+    identity: str = ""
+    """A digest of the normalized SQL statement or the script, which tells apart requests for the same resources."""
 
 
 class LogEntry(msgspec.Struct, kw_only=True):

@@ -4,10 +4,11 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from orrery.explore.observation import Observation, Target
-from orrery.explore.planning import Trial, plan
+from orrery.explore.planning import plan
 from orrery.explore.reruns import Baseline
 from orrery.explore.results import Exploration, Rerun
 from orrery.explore.schedule import Schedule
+from orrery.explore.trial import Trial
 
 FLAKY_SUITE_CONFIRMATIONS = 3
 """The number of times that a failure must repeat after a flaky rerun has shown that the suite can fail by chance."""

@@ -11,7 +11,7 @@ from typing import Any
 from cluster.pipeline.faults.rule import KINDS
 from orrery.cli.cluster_arguments import add_cluster_arguments
 from orrery.explore.explorer import Explorer
-from orrery.explore.report.reporter import Reporter, add_report_arguments
+from orrery.explore.report.reporter import REPORT_OPTIONS, Reporter, add_report_arguments
 from orrery.explore.settings import Settings
 from orrery.explore.targets import validate_template
 from orrery.project.run import SIGNAL_BASE
@@ -24,7 +24,6 @@ JOBS_DEFAULT = 4
 JOBS_MAX = 64
 NOT_EXPLORED = 2
 
-_REPORT_OPTIONS = ("json", "html", "junit", "accepted", "accept")
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 
@@ -61,6 +60,18 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         metavar="TEMPLATE",
         help="the command that runs one test of that file, with a placeholder such as {name} or {name_regex}",
     )
+    command.add_argument("--races", action="store_true", help="also run two equal calls at once (pytest only)")
+    command.add_argument(
+        "--recover", metavar="COMMAND", type=_parse_command, default=(), help="the command to run after a crash"
+    )
+    command.add_argument(
+        "--check",
+        metavar="COMMAND",
+        type=_parse_command,
+        default=(),
+        help="a command that fails if the data is wrong after the recovery",
+    )
+    command.add_argument("--only", metavar="RULE", default="", help="plan only the rerun that a report names RULE")
     add_report_arguments(command)
     add_cluster_arguments(command)
     command.add_argument("argv", nargs=argparse.REMAINDER, metavar="COMMAND", help="the command that runs the tests")
@@ -74,6 +85,10 @@ def run(
     hang_after: float,
     tests_from: str | None,
     test_command: str | None,
+    races: bool,
+    recover: tuple[str, ...],
+    check: tuple[str, ...],
+    only: str,
     **options: Any,
 ) -> int:
     """Explores the command's tests, writes the reports, and returns the exit code."""
@@ -82,7 +97,7 @@ def run(
         raise OperatorError("name the command that runs the tests, as in `orrery explore -- pytest`", code=2)
     if bool(tests_from) != bool(test_command):
         raise OperatorError("--tests-from and --test-command need each other", code=2)
-    report_options = {name: options.pop(name) for name in _REPORT_OPTIONS}
+    report_options = {name: options.pop(name) for name in REPORT_OPTIONS}
     settings = Settings(
         command=tuple(argv),
         cluster_options=options,
@@ -92,6 +107,10 @@ def run(
         hang_after_s=hang_after,
         tests_from=Path(tests_from) if tests_from else None,
         test_command=_parse_template(test_command) if test_command else (),
+        explores_races=races,
+        recover_command=recover,
+        check_command=check,
+        only_rule=only,
     )
     reporter = Reporter(**report_options)
     explorer = Explorer(settings, reporter.save)
@@ -140,6 +159,13 @@ def _parse_jobs(text: str) -> int:
     if not (text.isdecimal() and len(text) < 10 and 1 <= int(text) <= JOBS_MAX):
         raise argparse.ArgumentTypeError(f"{text!r} is not a number from 1 to {JOBS_MAX}")
     return int(text)
+
+
+def _parse_command(text: str) -> tuple[str, ...]:
+    try:
+        return tuple(shlex.split(text))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
 
 
 def _parse_template(text: str) -> tuple[str, ...]:

@@ -3,13 +3,13 @@
 import math
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
 
 from cluster.pipeline.faults.rule import DELAY_KINDS, DROP_REQUEST, DROP_RESPONSE, KINDS, escape_resource
 from cluster.pipeline.log_entry import FaultHints, LogEntry
 from cluster.pipeline.request_pattern import RequestPattern
 from orrery.explore.names import NamePatterns, without_numbers
 from orrery.explore.observation import Observation
+from orrery.explore.trial import Trial
 
 DELAY_S_DEFAULT = 6.0
 DELAY_S_MAX = 10.0
@@ -24,18 +24,6 @@ _CALLER_KINDS = frozenset({"partial", "stale"})
 """The faults that a correct client library passes on to its caller."""
 ACKNOWLEDGEMENTS = frozenset({"OffsetCommit", "DeleteMessage", "DeleteMessageBatch", "XACK"})
 _NO_HINTS = FaultHints(kinds=[], worthwhile_kinds=[], is_applied=False, is_idempotent=True, expiry_s=0.0)
-
-
-@dataclass(frozen=True, slots=True)
-class Trial:
-    """A planned rerun."""
-
-    test: str
-    rule: str
-    combination: tuple[str, str, str, str]
-    """The protocol, operation, resource and fault, in a form that is equal across tests."""
-    is_write: bool
-    delay_s: float
 
 
 def hints_of(entry: LogEntry) -> FaultHints:

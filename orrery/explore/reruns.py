@@ -13,9 +13,10 @@ from orrery.explore.classification import classify
 from orrery.explore.command_output import failure_of_command
 from orrery.explore.control import choose_control, is_explained_by_pause
 from orrery.explore.observation import Observation, Target
-from orrery.explore.planning import Trial, hints_of
+from orrery.explore.planning import hints_of
 from orrery.explore.results import FINDING_OUTCOMES, Rerun
 from orrery.explore.settings import Settings
+from orrery.explore.trial import Trial
 
 REQUESTS_BEFORE = REQUESTS_AFTER = 50
 """The number of requests around the faulted one that a finding keeps."""

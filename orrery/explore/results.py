@@ -5,8 +5,33 @@ from typing import Literal, TypeAlias
 
 from cluster.pipeline.log_entry import LogEntry
 
-RunOutcome: TypeAlias = Literal["tolerated", "surfaced", "wrong-result", "hang", "flaky", "not-reached"]
-FINDING_OUTCOMES: tuple[RunOutcome, ...] = ("wrong-result", "hang")
+RunOutcome: TypeAlias = Literal[
+    "tolerated", "surfaced", "wrong-result", "wrong-state", "hang", "suspicion", "flaky", "not-reached"
+]
+FINDING_OUTCOMES: tuple[RunOutcome, ...] = ("wrong-result", "wrong-state", "hang")
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """A row, key, object or message that differs from that of a correct run."""
+
+    place: str
+    """The protocol and the table, key, bucket or queue, such as `postgres:tasks`."""
+    actual: str
+    """The differing values, such as `status=RUNNING`. It is empty if the entry is missing."""
+    expected: str
+    """The same values after a correct run. It is empty if that run has no such entry."""
+
+
+@dataclass(frozen=True, slots=True)
+class Interruption:
+    """The point at which the application was stopped."""
+
+    cause: Literal["crash", "error", "race"]
+    before: str
+    """The last request that it had completed, such as `postgres:COMMIT`, or empty."""
+    after: str
+    """The request that it was about to send, or empty."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -32,6 +57,13 @@ class Rerun:
     """Whether the client sent the faulted request again."""
     was_applied_twice: bool = False
     """Whether a write that is not idempotent was applied twice. In a passing test, this is a warning."""
+    function: str = ""
+    """The application's function that sent the faulted request, such as `Worker.claim`, if it is known."""
+    function_location: str = ""
+    """The `PATH:LINE` of that request in the function."""
+    interruption: Interruption | None = None
+    differences: list[Difference] = field(default_factory=list)
+    """The evidence of the outcome `wrong-state`."""
 
     @property
     def is_finding(self) -> bool:

@@ -3,7 +3,7 @@
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from orrery.explore.planning import Trial
+from orrery.explore.trial import Trial
 
 TIME_SLICE_S = 10.0
 """The time spent on a test's reruns that postpones its other trials as much as one earlier try of their combination."""

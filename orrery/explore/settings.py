@@ -22,6 +22,11 @@ class Settings:
     hang_after_s: float
     tests_from: Path | None = None
     test_command: tuple[str, ...] = ()
+    explores_races: bool = False
+    recover_command: tuple[str, ...] = ()
+    check_command: tuple[str, ...] = ()
+    only_rule: str = ""
+    """The rule of the only rerun to plan, or empty."""
 
     @property
     def baseline_s_max(self) -> float:

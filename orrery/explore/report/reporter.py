@@ -16,6 +16,9 @@ from orrery.explore.report.text import print_report
 from orrery.explore.results import Exploration
 from plugin.errors import OperatorError
 
+REPORT_OPTIONS = ("json", "html", "junit", "accepted", "accept")
+"""The options that `add_report_arguments` declares, and `Reporter` takes."""
+
 
 def add_report_arguments(command: argparse.ArgumentParser) -> None:
     """Declares the options that are the arguments of `Reporter`."""
