@@ -19,6 +19,10 @@ FaultKind: TypeAlias = Literal[
     "stale",
     "rebalance",
     "compacted",
+    "silence",
+    "outage",
+    "kill-client",
+    "kill-client-after",
 ]
 
 DROP_REQUEST: Final = "drop-request"
@@ -37,12 +41,21 @@ DUPLICATE: Final = "duplicate"
 STALE: Final = "stale"
 REBALANCE: Final = "rebalance"
 COMPACTED: Final = "compacted"
+SILENCE: Final = "silence"
+"""The request gets no response, and its connection stays open."""
+OUTAGE: Final = "outage"
+"""Like `drop-request`, but `#NTH` also selects all later matches, so that every retry fails."""
+KILL_CLIENT: Final = "kill-client"
+"""The process that sent the request gets SIGKILL, and the request is not applied."""
+KILL_CLIENT_AFTER: Final = "kill-client-after"
+"""The request is applied, and the process that sent it gets SIGKILL instead of a response."""
 
 KINDS: tuple[FaultKind, ...] = get_args(FaultKind)
 NETWORK_KINDS: frozenset[FaultKind] = frozenset({DROP_REQUEST, DROP_RESPONSE, DELAY, DELAY_RESPONSE})
 """The faults that a network can cause in any protocol."""
 ERROR_KINDS: frozenset[FaultKind] = frozenset({ERROR, ERROR_AFTER})
 DELAY_KINDS: frozenset[FaultKind] = frozenset({DELAY, DELAY_RESPONSE})
+KILL_KINDS: frozenset[FaultKind] = frozenset({KILL_CLIENT, KILL_CLIENT_AFTER})
 
 SYNTAX = "PROTOCOL:OPERATION[:RESOURCE][#NTH] FAULT[=VALUE]"
 DELAY_S_MAX = 3600.0
