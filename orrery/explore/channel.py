@@ -7,6 +7,7 @@ Messages are lines of JSON. The plugin sends these events, and waits for a respo
     test-start     a test's setup starts, in the process `pid`.
     describe*      in a fork, Orrery's fixtures need the cluster's variables and addresses.
     reset*         in a fork, `clean_orrery` needs the starting state.
+    time-limit     pytest-timeout has a limit for the test.
     body-start*    the fixtures are ready. Rules take effect.
     thread-error   an exception has ended a thread.
     body-end*      the test's function has returned or raised. Rules end.
@@ -14,7 +15,7 @@ Messages are lines of JSON. The plugin sends these events, and waits for a respo
     test-end       the teardown is over.
     exited*        the fork has exited. The response is the same as for `collected`.
 
-A replay has only `hello`, `body-start` and `body-end`, and sends `debugger` when pdb starts.
+A replay has only `hello`, `time-limit`, `body-start` and `body-end`, and sends `debugger` when pdb starts.
 """
 
 import json

@@ -25,6 +25,16 @@ class Target:
     """Whether the plugin must select the test, because the command does not end with pytest's arguments."""
 
 
+@dataclass(frozen=True, slots=True)
+class Caller:
+    """The innermost frame of the application in the stack that has sent a request."""
+
+    function: str
+    """The qualified name, such as `Worker.claim`."""
+    location: str
+    """The `PATH:LINE` in that function."""
+
+
 class ErrorText(msgspec.Struct, frozen=True):
     """An exception in the test's process."""
 
@@ -64,6 +74,10 @@ class Observation:
     """The positions in `requests` of those that the test's code sent directly through a client library."""
     direct_requests: frozenset[int] = frozenset()
     """The positions of those whose response the client library returns to the test function itself."""
+    callers: dict[int, Caller] = field(default_factory=dict)
+    """The known callers of the application's requests, by position. Only baselines under pytest have them."""
+    limits_duration: bool = False
+    """Whether the test has a time limit of its own, such as that of pytest-timeout."""
     hits: int = 0
     duration_s: float = 0.0
     setup_s: float = 0.0

@@ -8,17 +8,16 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
+from operator import attrgetter
 from pathlib import Path
-from typing import TypeAlias
 
 import msgspec
 
-from cluster.pipeline.log_entry import LogEntry
 from orrery.explore.channel import Message, PluginConnection, PluginListener
 from orrery.explore.command_output import failure_of_command, failure_of_hang
 from orrery.explore.command_process import CommandProcess, describe_exit
 from orrery.explore.job_cluster import JobCluster
-from orrery.explore.observation import ErrorText, Failure, Observation
+from orrery.explore.observation import Caller, ErrorText, Failure, Observation
 from orrery.explore.pytest_plugin.connection import STACKS_SIGNAL, read_clock
 from orrery.explore.targets import Collection
 
@@ -35,8 +34,23 @@ CLOCK_DIFFERENCE_S_MAX = 3600
 _ADVICE = "fix that, or give `orrery explore` only the pytest command"
 _SDK_PROTOCOLS = frozenset({"dynamodb", "sns", "sqs"})
 """The protocols that only a client library sends. Applications call the others, and presigned URLs, with plain HTTP."""
-_Origin: TypeAlias = tuple[int, float, bool, bool]
-"""The fields of the plugin's `Origin`."""
+
+
+class Sender(msgspec.Struct, array_like=True):
+    """The plugin's `Sender`."""
+
+    is_own: bool
+    is_direct: bool
+    function: str = ""
+    location: str = ""
+
+
+class Origin(msgspec.Struct, array_like=True):
+    """The plugin's `Origin`."""
+
+    port: int
+    time: float
+    sender: Sender
 
 
 class PytestProcess:
@@ -187,12 +201,14 @@ class PytestProcess:
                 if is_recording:
                     self._cluster.read_log(ignores_requests=message["ignores_requests"])
                 self._respond(ok=True)
+            case "time-limit":
+                run.limits_duration = True
             case "body-start":
                 self._cluster.start_recording(rule)
                 self._respond(ok=True)
                 return True
             case "body-end":
-                self._end_body(run, message["origins"])
+                self._end_body(run, msgspec.convert(message["origins"], list[Origin]))
                 self._respond(ok=True)
                 return False
             case "thread-error" | "tasks":
@@ -206,14 +222,15 @@ class PytestProcess:
                 run.status = "skipped"
         return is_recording
 
-    def _end_body(self, run: Observation, origins: Sequence[_Origin]) -> None:
+    def _end_body(self, run: Observation, origins: Sequence[Origin]) -> None:
         run.ended = time.time()
         offset_s = run.ended - read_clock()
-        origins = [(port, changed_s + offset_s, is_own, is_direct) for port, changed_s, is_own, is_direct in origins]
+        for origin in origins:
+            origin.time += offset_s
         run.requests, run.hits = self._cluster.stop_recording()
-        has_real_clock = all(abs(run.ended - changed_s) < CLOCK_DIFFERENCE_S_MAX for _, changed_s, *_ in origins)
+        has_real_clock = all(abs(run.ended - origin.time) < CLOCK_DIFFERENCE_S_MAX for origin in origins)
         if has_real_clock:
-            run.own_requests, run.direct_requests = find_senders(run.requests, origins)
+            attribute_requests(run, origins)
 
     def _fail(self, run: Observation, message: str) -> None:
         if run.failure is None:
@@ -301,22 +318,25 @@ def _describe_later_pytest(connection: PluginConnection) -> str:
     )
 
 
-def find_senders(requests: Sequence[LogEntry], origins: Sequence[_Origin]) -> tuple[frozenset[int], frozenset[int]]:
-    """Returns the positions of the test's own and of its direct requests, by the last sender on each connection."""
-    changes = defaultdict[str, list[tuple[float, bool, bool]]](list)
-    for port, changed_s, is_own, is_direct in origins:
-        changes[str(port)].append((changed_s, is_own, is_direct))
+def attribute_requests(run: Observation, origins: Sequence[Origin]) -> None:
+    """Sets a run's own requests, direct requests and callers, by the last sender on each connection."""
+    changes = defaultdict[str, list[Origin]](list)
+    for origin in origins:
+        changes[str(origin.port)].append(origin)
     own = set()
     direct = set()
-    for position, entry in enumerate(requests):
+    for position, entry in enumerate(run.requests):
         _, _, client_port = entry.connection.rpartition(":")
         port_changes = changes[client_port]
-        earlier_count = bisect_right(port_changes, (entry.time, True, True))  # Includes changes at the same time.
+        earlier_count = bisect_right(port_changes, entry.time, key=attrgetter("time"))
         if earlier_count == 0:
             continue
-        _, is_own, is_direct = port_changes[earlier_count - 1]
-        if is_own:
+        sender = port_changes[earlier_count - 1].sender
+        if sender.is_own:
             own.add(position)
-        if is_direct and (is_own or entry.protocol in _SDK_PROTOCOLS):
+        if sender.is_direct and (sender.is_own or entry.protocol in _SDK_PROTOCOLS):
             direct.add(position)
-    return frozenset(own), frozenset(direct)
+        if sender.function:
+            run.callers[position] = Caller(sender.function, sender.location)
+    run.own_requests = frozenset(own)
+    run.direct_requests = frozenset(direct)

@@ -88,6 +88,8 @@ class Replay:
                 kill_command()
             if (message := connection.receive(POLL_S)) is None:
                 continue
+            if message["event"] == "time-limit":
+                continue
             if message["event"] == "debugger":
                 has_debugger = True
                 continue

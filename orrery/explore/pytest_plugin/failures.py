@@ -7,14 +7,13 @@ import traceback
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
-from pathlib import Path
 from types import FrameType
 from typing import Any
 
 import pytest
 
 from .log_checks import checks_only_logs
-from .origins import files_of_test
+from .origins import files_of_test, path_in_project
 
 ERRORS_MAX = 50
 ITEMS_MAX = 100
@@ -22,7 +21,6 @@ ITEMS_MAX = 100
 MESSAGE_CHARACTERS_MAX = 2000
 LINE_CHARACTERS_MAX = 300
 OUTPUT_CHARACTERS_MAX = 8000
-_FOREIGN_DIRECTORIES = frozenset({"site-packages", "dist-packages", "pytest_plugin", "orrery_explore"})
 
 
 def describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseException | None) -> dict[str, Any]:
@@ -31,13 +29,14 @@ def describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseEx
     if error is None:
         return {"phase": report.when, "message": output.strip().partition("\n")[0], "output": output}
     frames = list(traceback.walk_tb(error.__traceback__))
-    project_frames = [(frame, line) for frame, line in frames if _is_in_project(frame, item.config.rootpath)]
+    root = item.config.rootpath
+    project_frames = [(frame, line) for frame, line in frames if path_in_project(frame.f_code.co_filename, root)]
     location = ""
     source = ""
     if project_frames:
         innermost, line = project_frames[-1]
         path = innermost.f_code.co_filename
-        location = f"{_relative_path(path, item.config.rootpath)}:{line}"
+        location = f"{path_in_project(path, root)}:{line}"
         source = linecache.getline(path, line).strip()
     held = _find_held_errors(item, [frame for frame, _ in frames])
     first_line, _, _ = _text_of(error).strip().partition("\n")
@@ -107,14 +106,3 @@ def _text_of(error: BaseException) -> str:
         return str(error)[:MESSAGE_CHARACTERS_MAX]
     except Exception:  # noqa: BLE001 - the application's `__str__` is faulty
         return ""
-
-
-def _is_in_project(frame: FrameType, root: Path) -> bool:
-    path = _relative_path(frame.f_code.co_filename, root)
-    return bool(path) and _FOREIGN_DIRECTORIES.isdisjoint(path.split("/"))
-
-
-def _relative_path(path: str, root: Path) -> str:
-    """Returns a path relative to `root`, or an empty string. It creates no `Path`, a class that pyfakefs replaces."""
-    prefix = str(root).rstrip("/") + "/"
-    return path[len(prefix) :] if path.startswith(prefix) else ""

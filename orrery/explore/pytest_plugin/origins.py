@@ -8,12 +8,15 @@ import sys
 import weakref
 from asyncio import BaseEventLoop, current_task  # A test may replace these names in their modules.
 from collections.abc import Iterator
+from concurrent.futures.thread import _WorkItem
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from itertools import islice
+from itertools import islice, takewhile
 from operator import attrgetter
+from pathlib import Path
 from socket import socket
 from ssl import SSLSocket
+from threading import Thread
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
@@ -24,12 +27,14 @@ from .patches import find_class, observe_calls, observe_lookups
 
 CHANGES_MAX = 10_000
 FRAMES_MAX = 100
-"""The maximum number of frames that are kept from the stack that created an asyncio task."""
-_SENT_BY_APPLICATION = (False, False)
-"""The `is_own` and `is_direct` values of a socket for which no change is recorded."""
+"""The maximum number of frames that are kept of a stack."""
+_FOREIGN_DIRECTORIES = frozenset({"site-packages", "dist-packages", "pytest_plugin", "orrery_explore"})
+_THREAD_ENTRY_POINTS = (_WorkItem.run.__code__, vars(Thread)["_bootstrap_inner"].__code__)
+"""The methods that run an executor's job and a thread. Their `self` is the job or the thread."""
 _TRANSPORT_PACKAGES = frozenset(
     {
         *("asyncio", "contextlib", "functools", "http", "socket", "ssl", "urllib", "unittest", __package__),
+        *("asgiref", "concurrent", "threading"),
         *("aiohttp", "anyio", "eventlet", "gevent", "httpcore", "httpx", "requests", "urllib3"),
     }
 )
@@ -40,6 +45,8 @@ CLIENT_PACKAGES = _TRANSPORT_PACKAGES | {
     *("factory", "model_bakery"),
 }
 """The packages through which a test can send a request without involving the application."""
+_PACKAGES_WITH_SHARED_SENDERS = frozenset({"aiokafka", "kafka"})
+"""The clients whose background task or thread sends the requests of all callers, and not only those of its creator."""
 _APPLICATION_MODULES = ("django.core.handlers.", "django.core.management")
 """The parts of a client package that run the application, even if its views or commands have no code of their own."""
 _NATIVE_SENDERS = (
@@ -54,21 +61,44 @@ _NATIVE_SENDERS = (
 """The methods that send through libpq: module, class, name, and the attribute with the descriptor or connection."""
 
 
+class Sender(NamedTuple):
+    """The code that sends on a socket. The defaults stand for an unknown part of the application."""
+
+    is_own: bool = False
+    """Whether the test's file or `conftest.py` sends through a known client library."""
+    is_direct: bool = False
+    """Whether the test function calls the client: a known one, or else the package that calls the HTTP library."""
+    function: str = ""
+    """The innermost function of the application, or empty."""
+    location: str = ""
+    """The `PATH:LINE` in that function."""
+
+
 class Origin(NamedTuple):
     """A change of a socket's sender."""
 
     port: int
     time: float
     """The value of `read_clock`."""
-    is_own: bool
-    """Whether the test's file or `conftest.py` sends through a known client library."""
-    is_direct: bool
-    """Whether the test function calls the client: a known one, or else the package that calls the HTTP library."""
+    sender: Sender
 
 
 class _Call(NamedTuple):
     package: str
     code: CodeType
+    line: int
+
+
+def path_in_project(path: str, root: Path) -> str:
+    """Returns a path relative to `root`, or an empty string for a file that is elsewhere or in an installed package.
+
+    It creates no `Path`, a class that pyfakefs replaces.
+    """
+    prefix = str(root).rstrip("/") + "/"
+    if not path.startswith(prefix):
+        return ""
+    relative = path[len(prefix) :]
+    return relative if _FOREIGN_DIRECTORIES.isdisjoint(relative.split("/")) else ""
 
 
 def files_of_test(item: pytest.Item) -> set[str]:
@@ -80,14 +110,31 @@ def files_of_test(item: pytest.Item) -> set[str]:
 def record_origins(item: pytest.Item) -> Iterator[list[Origin]]:
     """Yields a list that gets each change of a socket's sender. Of native clients, only libpq is seen."""
     changes: list[Origin] = []
-    senders: dict[int, tuple[bool, bool]] = {}
+    senders: dict[int, Sender] = {}
     creators: weakref.WeakKeyDictionary[Any, list[_Call]] = weakref.WeakKeyDictionary()
     test_files = files_of_test(item)
     function: Any = getattr(item, "function", None)
     test_code = set(_with_nested_code(getattr(inspect.unwrap(function), "__code__", None)))
 
-    def record_creator(_: object, task: object) -> None:
-        creators[task] = list(islice(_list_calls(sys._getframe(), creators), FRAMES_MAX))
+    def record_creator(created: object, *_: object, **__: object) -> None:
+        calls = _list_calls(sys._getframe(), creators)
+        has_shared_sender = any(call.package in _PACKAGES_WITH_SHARED_SENDERS for call in calls)
+        creators[created] = [] if has_shared_sender else calls
+
+    def record_creator_of_task(_: object, task: object) -> None:
+        record_creator(task)
+
+    def describe_sender() -> Sender:
+        calls = _list_calls(sys._getframe(), creators)
+        is_direct = _find_caller_of_client(calls) in test_code
+        callers = [call for call in calls if call.package not in CLIENT_PACKAGES]
+        if not callers:
+            return Sender()
+        application = list(takewhile(lambda call: not _is_in_test(call, test_files), callers))
+        if not application:
+            return Sender(is_own=True, is_direct=is_direct)
+        function, location = _locate(application, item.config.rootpath)
+        return Sender(is_direct=is_direct, function=function, location=location)
 
     def record_sender(connection: Any, *_: object, **__: object) -> None:
         if not isinstance(connection, _socket.socket):  # The sockets of gevent and eventlet wrap a native one.
@@ -96,14 +143,10 @@ def record_origins(item: pytest.Item) -> Iterator[list[Origin]]:
         if not isinstance(address, tuple):  # A Unix socket has no port.
             return
         port = int(address[1])
-        is_direct = _find_caller_of_client(_list_calls(sys._getframe(), creators)) in test_code
-        is_own = _is_sent_by_test(sys._getframe(), test_files)
-        sender = (is_own, is_direct)
-        if len(changes) >= CHANGES_MAX:
-            sender = _SENT_BY_APPLICATION
-        if senders.get(port, _SENT_BY_APPLICATION) != sender:
+        sender = describe_sender() if len(changes) < CHANGES_MAX else Sender()
+        if senders.get(port, Sender()) != sender:
             senders[port] = sender
-            changes.append(Origin(port, read_clock(), *sender))
+            changes.append(Origin(port, read_clock(), sender))
 
     def record_native_sender(attribute: str, instance: object, _: FrameType) -> None:
         source = attrgetter(attribute)(instance)
@@ -123,7 +166,9 @@ def record_origins(item: pytest.Item) -> Iterator[list[Origin]]:
         for module, name, method, attribute in _NATIVE_SENDERS:
             observe = partial(record_native_sender, attribute)
             stack.enter_context(observe_lookups(find_class(module, name), method, observe))
-        stack.enter_context(observe_calls(BaseEventLoop, "create_task", after=record_creator))
+        stack.enter_context(observe_calls(BaseEventLoop, "create_task", after=record_creator_of_task))
+        stack.enter_context(observe_calls(_WorkItem, "__init__", record_creator))
+        stack.enter_context(observe_calls(Thread, "start", record_creator))
         for owner in (socket, find_class("gevent._socket3", "socket"), find_class("eventlet.greenio", "GreenSocket")):
             for name in ("send", "sendall", "sendmsg"):
                 stack.enter_context(observe_calls(owner, name, record_sender))
@@ -137,13 +182,19 @@ def _package_of(frame: FrameType) -> str:
     return module if module.startswith(_APPLICATION_MODULES) else module.partition(".")[0]
 
 
-def _is_sent_by_test(frame: FrameType | None, test_files: set[str]) -> bool:
-    while frame is not None and _package_of(frame) in CLIENT_PACKAGES:
-        frame = frame.f_back
-    if frame is None:
-        return False
-    file = frame.f_code.co_filename
+def _is_in_test(call: _Call, test_files: set[str]) -> bool:
+    file = call.code.co_filename
     return file in test_files or file.endswith("/conftest.py")
+
+
+def _locate(calls: list[_Call], root: Path) -> tuple[str, str]:
+    """Returns the function and `PATH:LINE` of the innermost call in the project, or else of the innermost call."""
+    in_project = (call for call in calls if path_in_project(call.code.co_filename, root))
+    _, code, line = next(in_project, calls[0])
+    _, _, path_in_package = code.co_filename.rpartition("-packages/")
+    path = path_in_project(code.co_filename, root) or path_in_package
+    name = getattr(code, "co_qualname", code.co_name)  # Python 3.11 added the qualified name.
+    return name.replace(".<locals>", ""), f"{path}:{line}"
 
 
 def _with_nested_code(code: object) -> Iterator[CodeType]:
@@ -155,8 +206,12 @@ def _with_nested_code(code: object) -> Iterator[CodeType]:
                 yield from _with_nested_code(constant)
 
 
-def _list_calls(frame: FrameType | None, creators: weakref.WeakKeyDictionary[Any, list[_Call]]) -> Iterator[_Call]:
-    """Yields the stack from the innermost call. The stack of an asyncio task continues with that of its creator."""
+def _list_calls(frame: FrameType, creators: weakref.WeakKeyDictionary[Any, list[_Call]]) -> list[_Call]:
+    """Returns the stack from the innermost call. That of a task, thread or job continues with its creator's."""
+    return list(islice(_walk_stack(frame, creators), FRAMES_MAX))
+
+
+def _walk_stack(frame: FrameType | None, creators: weakref.WeakKeyDictionary[Any, list[_Call]]) -> Iterator[_Call]:
     task = None
     with suppress(RuntimeError):  # This thread has no event loop.
         task = current_task()
@@ -164,17 +219,21 @@ def _list_calls(frame: FrameType | None, creators: weakref.WeakKeyDictionary[Any
     if task is not None and task in creators:
         task_frame = getattr(task.get_coro(), "cr_frame", None)
     while frame is not None:
-        yield _Call(_package_of(frame), frame.f_code)
+        yield _Call(_package_of(frame), frame.f_code, frame.f_lineno)
         if frame is task_frame:
             yield from creators[task]
+            return
+        if frame.f_code in _THREAD_ENTRY_POINTS:
+            with suppress(TypeError):  # A subclass of Thread may be unhashable.
+                yield from creators.get(frame.f_locals["self"], ())
             return
         frame = frame.f_back
 
 
-def _find_caller_of_client(calls: Iterator[_Call]) -> CodeType | None:
+def _find_caller_of_client(calls: list[_Call]) -> CodeType | None:
     """Returns the code that calls the client library, which is the first package above the transport."""
     client = None
-    for package, code in calls:
+    for package, code, _ in calls:
         if client is None and package not in _TRANSPORT_PACKAGES:
             client = package
         if package not in CLIENT_PACKAGES and package != client:

@@ -37,6 +37,7 @@ class _Session:
     @pytest.hookimpl(optionalhook=True, tryfirst=True)
     def pytest_timeout_set_timer(self) -> bool:
         """Turns off pytest-timeout, whose limits do not allow for a delay or a retry, and would end a hang's replay."""
+        self._connection.send("time-limit")
         return True
 
     @pytest.hookimpl(tryfirst=True)
@@ -149,7 +150,10 @@ class Exploring(_Session):
             error = call.excinfo.value if call.excinfo else None
             logged = self._logged.read() if self._logged else []
             self._connection.send("failure", failure={**describe_failure(item, report, error), "logged": logged})
-        elif report.skipped:
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        is_subtest = hasattr(report, "context")
+        if report.skipped and not is_subtest:
             self._connection.send("skip")
 
     @pytest.hookimpl(tryfirst=True)
@@ -167,8 +171,8 @@ class Exploring(_Session):
             errors=self._collection_errors,
             root_dir=str(config.rootpath),
             working_dir=str(config.invocation_params.dir),
-            arguments=list(config.invocation_params.args),
-            paths=list(config.option.file_or_dir),
+            arguments=list(map(str, config.invocation_params.args)),
+            paths=list(map(str, config.option.file_or_dir)),
             can_fork=not has_application_threads,
         )
         while instruction:
