@@ -44,3 +44,9 @@ def published_order() -> str:
 def returned_product(shop: Shop) -> str:
     shop.sqs.send_message(QueueUrl=shop.returns_url, MessageBody="lamp")
     return "lamp"
+
+
+@pytest.fixture
+def last_unit(shop: Shop) -> str:
+    shop.cache.set("stock:sofa", 1)
+    return "sofa"

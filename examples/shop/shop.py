@@ -11,7 +11,7 @@ import boto3
 import redis
 from confluent_kafka import Consumer, TopicPartition
 
-TABLES = ("accounts", "orders", "products")
+TABLES = ("accounts", "invoices", "orders", "products")
 PAID_ORDERS = "paid-orders"
 LOCK_TTL_S = 1
 WORKER_STARTS_MAX = 3
@@ -149,3 +149,21 @@ class Shop:
 
     def run_periodic_jobs(self) -> None:
         """Runs the work that the shop repeats every minute. There is none yet."""
+
+    # 9. Invoices
+
+    def issue_invoice(self, order: str, total: int) -> None:
+        """Issues an order's invoice, unless an earlier call has issued it."""
+        is_first_call = self.cache.set(f"invoiced:{order}", 1, nx=True)
+        if is_first_call:
+            self.db.put_item(TableName="invoices", Item={**key(order), "total": {"N": str(total)}})
+
+    # 10. Reservations
+
+    def reserve(self, product: str) -> bool:
+        """Takes one unit from the stock. Returns False if the product is sold out."""
+        stock = int(self.cache.get(f"stock:{product}") or 0)
+        if stock < 1:
+            return False
+        self.cache.decr(f"stock:{product}")
+        return True

@@ -11,6 +11,7 @@ from shop import Shop, key
 
 PAYMENT_WAIT_S = 1
 RESTOCK_ONCE = "if redis.call('SADD', KEYS[1], ARGV[1]) == 1 then redis.call('INCR', KEYS[2]) end"
+RESERVE = "if tonumber(redis.call('GET', KEYS[1]) or 0) < 1 then return 0 end redis.call('DECR', KEYS[1]) return 1"
 
 
 class FixedShop(Shop):
@@ -41,22 +42,15 @@ class FixedShop(Shop):
         self.cache.eval(RESTOCK_ONCE, 2, "restocked", f"stock:{product}", message_id)
 
     def join_waiting_list(self, product: str, customer: str) -> None:
-        """5. Each holder of the lock raises the item's fencing token, and only the latest holder can write."""
+        """5. The lock can expire, so the write has the condition that the list has not changed since it was read."""
         while True:
             with self.lock(product), suppress(self.db.exceptions.ConditionalCheckFailedException):
-                item = self.db.update_item(
-                    TableName="products",
-                    Key=key(product),
-                    UpdateExpression="ADD fence :one",
-                    ExpressionAttributeValues={":one": {"N": "1"}},
-                    ReturnValues="ALL_NEW",
-                )["Attributes"]
-                waiting = {*item.get("waiting", {}).get("SS", []), customer}
+                waiting = self.read("products", product).get("waiting", [])
                 self.db.put_item(
                     TableName="products",
-                    Item={**item, "waiting": {"SS": sorted(waiting)}},
-                    ConditionExpression="fence = :fence",
-                    ExpressionAttributeValues={":fence": item["fence"]},
+                    Item={**key(product), "waiting": {"SS": sorted({*waiting, customer})}},
+                    ConditionExpression="attribute_not_exists(waiting) OR waiting = :read",
+                    ExpressionAttributeValues={":read": {"SS": waiting} if waiting else {"NULL": True}},
                 )
                 return
 
@@ -83,3 +77,13 @@ class FixedShop(Shop):
             for order in (item["id"]["S"] for item in page["Items"]):
                 self.cache.sadd("refunds", order)
                 self.db.update_item(TableName="orders", Key=key(order), UpdateExpression="REMOVE refund_due")
+
+    def issue_invoice(self, order: str, total: int) -> None:
+        """9. The invoice itself records that it was issued, so a crash cannot separate the record from the work."""
+        invoice = {**key(order), "total": {"N": str(total)}}
+        with suppress(self.db.exceptions.ConditionalCheckFailedException):
+            self.db.put_item(TableName="invoices", Item=invoice, ConditionExpression="attribute_not_exists(id)")
+
+    def reserve(self, product: str) -> bool:
+        """10. One script checks and changes the stock, so no other reservation can come between the two."""
+        return bool(self.cache.eval(RESERVE, 1, f"stock:{product}"))

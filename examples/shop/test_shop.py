@@ -50,3 +50,14 @@ def test_cancellation(shop: Shop) -> None:
     shop.run_periodic_jobs()
     refunds = shop.cache.smembers("refunds")
     assert refunds == {"order-4"}
+
+
+def test_invoice(shop: Shop) -> None:
+    shop.issue_invoice("order-5", 120)
+    total = int(shop.read("invoices", "order-5")["total"])
+    assert total == 120
+
+
+def test_reservation(shop: Shop, last_unit: str) -> None:
+    assert shop.reserve(last_unit)
+    assert not shop.reserve(last_unit)
