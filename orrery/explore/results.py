@@ -52,11 +52,18 @@ class Rerun:
     output: str = ""
     """The end of the traceback or of the command's output."""
     requests: list[LogEntry] = field(default_factory=list)
-    """The requests around the faulted one, in time order and with hints. Only findings and warnings keep them."""
+    """The requests around the faulted one, in time order, with hints. Findings, suspicions and warnings keep them."""
     was_retried: bool = False
     """Whether the client sent the faulted request again."""
     was_applied_twice: bool = False
     """Whether a write that is not idempotent was applied twice. In a passing test, this is a warning."""
+    waits_without_limit: bool = False
+    """Whether the client was still waiting or retrying at the end of a run under `silence` or `outage`.
+
+    With the outcome `tolerated`, this is a warning.
+    """
+    doubt: str = ""
+    """The reason that a suspicion is no finding, such as `the application has logged the error`."""
     function: str = ""
     """The application's function that sent the faulted request, such as `Worker.claim`, if it is known."""
     function_location: str = ""
@@ -68,6 +75,10 @@ class Rerun:
     @property
     def is_finding(self) -> bool:
         return self.outcome in FINDING_OUTCOMES
+
+    @property
+    def is_warning(self) -> bool:
+        return self.outcome == "tolerated" and (self.was_applied_twice or self.waits_without_limit)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -81,6 +92,8 @@ class Exploration:
     """The reason for each other test, such as `it fails without faults`."""
     failing_tests: list[str] = field(default_factory=list)
     """The skipped tests that fail without faults. An exploration with any is never reported as clean."""
+    incomplete_tests: dict[str, list[str]] = field(default_factory=dict)
+    """The reasons for each passing test that could not be explored, or only in part. They rule out a clean result."""
     command_problem: str = ""
     """The reason that the tests are only a part of the command, or empty. It also rules out a clean result."""
     reruns: list[Rerun] = field(default_factory=list)
