@@ -298,6 +298,11 @@ class FaultSupport:
             return ""
         return f"{operation.name} has no resource when it gets the fault {kind}; remove the resource from the rule"
 
+    def selects(self, request: ClientRequest, pattern: "RequestPattern") -> bool:
+        """Returns whether a rule's pattern matches a request."""
+        operation = request.operation
+        return pattern.matches(operation.protocol.name, operation.name, map(format_resource, request.resources))
+
     def applies(self, request: ClientRequest, kind: FaultKind) -> bool:
         """Returns whether an admitted request can get one of its operation's faults. Only then does `#NTH` count it."""
         return True
@@ -335,6 +340,14 @@ class FaultSupport:
     def expiry_s(self, request: ClientRequest) -> float:
         """Returns the TTL, lease or visibility timeout that a finished request has started, or 0."""
         return 0.0
+
+    def identity(self, request: ClientRequest) -> str:
+        """Returns a digest of a request's statement or script, or an empty string. It must not depend on values."""
+        return ""
+
+    def block_s(self, request: ClientRequest) -> float | None:
+        """Returns the timeout of a blocking read, 0 if it has none, or None for another request."""
+        return None
 
 
 class FaultChooser(Protocol):

@@ -1,5 +1,8 @@
 """The format of the request log, which nodes write and `orrery requests` reads."""
 
+from collections.abc import Iterable
+from hashlib import blake2b
+
 import msgspec
 
 from cluster.pipeline.outcomes import Outcome
@@ -24,7 +27,15 @@ class FaultHints(msgspec.Struct, kw_only=True):
     is_in_transaction: bool = False
     """Whether its connection has an open transaction after it. A write then takes effect only with a later commit."""
     identity: str = ""
-    """A digest of the normalized SQL statement or the script, which tells apart requests for the same resources."""
+    """A digest of the SQL statement, script or transaction, which distinguishes requests for the same resources."""
+    block_s: float | None = None
+    """The timeout of a blocking read such as BLPOP, or 0 if it blocks without one. None for other requests."""
+
+
+def identity_digest(parts: Iterable[bytes]) -> str:
+    """Returns a value for `FaultHints.identity`. The order and the repetition of the parts do not matter."""
+    distinct = sorted(set(parts))
+    return blake2b(b"\0".join(distinct), digest_size=8).hexdigest()
 
 
 class LogEntry(msgspec.Struct, kw_only=True):

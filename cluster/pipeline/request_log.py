@@ -160,4 +160,6 @@ def _hints_of(request: ClientRequest) -> FaultHints | msgspec.UnsetType:
         expiry_s=support.expiry_s(request),
         has_effects=support.has_effects(request),
         is_in_transaction=support.is_in_transaction(request),
+        identity=support.identity(request),
+        block_s=support.block_s(request),
     )

@@ -37,6 +37,15 @@ class RequestPattern(NamedTuple):
             each == self.resource or fnmatchcase(each, self.resource) for each in resources
         )
 
+    def resembles(self, protocol: str, operation: str, resources: Iterable[str]) -> bool:
+        """Returns whether a request has the pattern's protocol, and its resource or a similar operation."""
+        if not self.matches_protocol(protocol):
+            return False
+        name = operation.lower()
+        has_similar_operation = fnmatchcase(name, f"*{self.operation}*") or name in self.operation
+        has_resource = self.resource != "*" and self.matches_resources(resources)
+        return has_similar_operation or has_resource
+
     def validate(self, operations: Mapping[str, Collection[str]]) -> None:
         """Raises ValueError if the pattern can match none of these operations, which are listed by protocol."""
         protocols = list(filter(self.matches_protocol, operations))

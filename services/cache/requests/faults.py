@@ -4,17 +4,20 @@ Redis has no error for an unknown outcome, so there is no `error-after`.
 """
 
 from collections.abc import Sequence
+from itertools import starmap
 
 from cluster.pipeline import OK, PARTIAL, ClientRequest, Operation
 from cluster.pipeline.core import FaultSupport
 from cluster.pipeline.faults import rule
 from cluster.pipeline.faults.rule import FaultKind
+from cluster.pipeline.log_entry import identity_digest
 from services.cache.commands.scans import EMPTY_PAGE_FLAG, SCAN_CURSOR_POSITIONS
 from services.cache.commands.table import SUBCOMMANDS, Argv, Command, iter_all_commands, lookup_command
 from services.cache.commands.transactions import calls_of
 from services.cache.requests.protocol import RedisRequest
 from services.cache.requests.transient_errors import codes_of_call, codes_of_command, is_script
 from services.cache.requests.writes import POLLS, WriteSummary
+from services.cache.scripts.interpreter import sha1_hex
 from services.cache.session import Session
 from services.cache.values.value import encoding_of
 
@@ -28,6 +31,7 @@ _OTHER_EXPLORED = frozenset({"exec", "publish", "spublish", "watch"})
 _CONDITIONAL_WRITES = frozenset({"expire", "expireat", "getex", "msetex", "pexpire", "pexpireat"})
 """The commands that set no TTL if they reply with nil or 0."""
 _CURSOR_DIGITS_MAX = 20
+_XREAD_OPTION_WORDS_MAX = 12
 
 
 def prepare_request(request: RedisRequest, session: Session, argv: Argv) -> None:
@@ -39,8 +43,13 @@ def prepare_request(request: RedisRequest, session: Session, argv: Argv) -> None
         return
     request.writes = WriteSummary()
     request.command = command
-    for called, call_argv in calls_of(session, command, argv):
+    calls = calls_of(session, command, argv)
+    for called, call_argv in calls:
         request.writes.add(called, call_argv, session.keyspace.now_ms)
+    if is_script(command) or command.name == "exec":
+        request.identity = identity_digest(starmap(_name_call, calls))
+    if "blocking" in command.flags and command.name in POLLS:
+        request.block_s = _block_s(command, argv)
     is_conditional_set = command.name == "set" and any(word.upper() in (b"NX", b"XX") for word in argv[3:])
     request.is_conditional = command.name in _CONDITIONAL_WRITES or is_conditional_set
     if session.replies_to_skip:
@@ -51,6 +60,38 @@ def prepare_request(request: RedisRequest, session: Session, argv: Argv) -> None
     is_immediate_scan = command.name in SCAN_CURSOR_POSITIONS and session.queued is None
     if is_immediate_scan and _can_get_empty_page(session, command, argv):
         kinds.add(rule.PARTIAL)
+
+
+def _name_call(command: Command, argv: Argv) -> bytes:
+    """Returns a script's SHA1, or else the name of a function or command."""
+    match command.name.removesuffix("_ro"):
+        case "eval":
+            return sha1_hex(argv[1])
+        case "evalsha":
+            return argv[1].lower()
+        case "fcall":
+            return b"fcall " + argv[1].lower()
+        case name:
+            return name.encode()
+
+
+def _block_s(command: Command, argv: Argv) -> float | None:
+    """Returns the timeout of a blocking command, or None if it does not block or its timeout is invalid."""
+    units_per_s = 1
+    if command.name in ("xread", "xreadgroup"):
+        options = [word.upper() for word in argv[:_XREAD_OPTION_WORDS_MAX]]
+        if b"BLOCK" not in options[:-1]:
+            return None
+        timeout = options[options.index(b"BLOCK") + 1]
+        units_per_s = 1000
+    elif command.name in ("blmpop", "bzmpop"):
+        timeout = argv[1]
+    else:
+        timeout = argv[-1]
+    try:
+        return float(timeout) / units_per_s
+    except ValueError:
+        return None
 
 
 def _can_get_empty_page(session: Session, command: Command, argv: Argv) -> bool:
@@ -124,6 +165,12 @@ class RedisFaultSupport(FaultSupport):
         if request.is_conditional and request.is_reply_empty:
             return 0.0
         return request.writes.expiry_s
+
+    def identity(self, request: ClientRequest) -> str:
+        return request.identity if isinstance(request, RedisRequest) else ""
+
+    def block_s(self, request: ClientRequest) -> float | None:
+        return request.block_s if isinstance(request, RedisRequest) else None
 
 
 def _kinds_of_command(command: Command, *, has_errors: bool) -> frozenset[FaultKind]:

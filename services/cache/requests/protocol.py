@@ -51,6 +51,8 @@ class RedisRequest(ClientRequest):
     possible_faults: Collection[str] = ()
     possible_errors: Collection[str] = ()
     writes: WriteSummary | None = None
+    identity = ""
+    block_s: float | None = None
     is_conditional = False
     """Whether the command has written nothing if its reply is empty."""
     is_reply_empty = False

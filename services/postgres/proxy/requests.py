@@ -2,14 +2,16 @@
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
+from fnmatch import fnmatchcase
 
 from cluster.pipeline import OK, ClientRequest, Operation, Pipeline
 from cluster.pipeline.core import UNKNOWN, FaultSupport
 from cluster.pipeline.counts import OperationCounts
 from cluster.pipeline.faults.rule import DELAY_RESPONSE, DROP_REQUEST, DROP_RESPONSE, ERROR, FaultKind
 from cluster.pipeline.metrics import BUCKETS_S, RequestMetrics
+from cluster.pipeline.request_pattern import RequestPattern
 from cluster.telemetry.series import Distribution
-from services.postgres.proxy.statements import ROW_WRITES, VERBS, WRITES, Statement
+from services.postgres.proxy.statements import ROW_WRITES, VERBS, WRITES, Statement, Table
 
 CONNECT = "CONNECT"
 """The operation of a login."""
@@ -38,6 +40,10 @@ class StatementRequest(ClientRequest):
     """One execution of a statement. Most attributes are set only while the pipeline is active."""
 
     statement = Statement()
+    tables: Sequence[Table] = ()
+    """The resources, with their schemas."""
+    identity = ""
+    """The digest of the statement, or of the writes that a COMMIT commits. It is set only while faults are chosen."""
     is_in_simple_query = False
     offset = 0
     """The position of the statement in a simple query."""
@@ -82,6 +88,17 @@ class PostgresProtocol(FaultSupport):
     def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
         return _ERRORS.get(operation.name, (SHUTDOWN,)) if kind == ERROR else ()
 
+    def selects(self, request: ClientRequest, pattern: RequestPattern) -> bool:
+        """Also accepts `SCHEMA.TABLE`. The search path is unknown, so a table without a schema can be in any."""
+        assert isinstance(request, StatementRequest)
+        if super().selects(request, pattern):
+            return True
+        schema, _, name = pattern.resource.partition(".")
+        if not name:
+            return False
+        names = [table.name for table in request.tables if not table.schema or fnmatchcase(table.schema, schema)]
+        return bool(names) and pattern._replace(resource=name).matches("postgres", request.operation.name, names)
+
     def error_applies(self, request: ClientRequest, code: str) -> bool:
         assert isinstance(request, StatementRequest)
         if code == SHUTDOWN:
@@ -96,7 +113,7 @@ class PostgresProtocol(FaultSupport):
         assert isinstance(request, StatementRequest)
         verb = request.operation.name
         tables = request.statement.tables
-        is_catalog = any(name.startswith(("pg_", "information_schema.")) for name in tables)
+        is_catalog = any(table.name.startswith(("pg_", "information_schema.")) for table in tables)
         accesses_user_data = verb in _DATA_VERBS and not is_catalog and (tables or request.is_write)
         if request.outcome != OK or not accesses_user_data:
             return False
@@ -118,3 +135,6 @@ class PostgresProtocol(FaultSupport):
 
     def is_idempotent(self, request: ClientRequest) -> bool:
         return not isinstance(request, StatementRequest) or request.is_idempotent
+
+    def identity(self, request: ClientRequest) -> str:
+        return request.identity if isinstance(request, StatementRequest) else ""

@@ -7,9 +7,11 @@ from typing import TypeAlias
 
 from cluster.pipeline import CANCELLED, DENIED, FAILED, OK, REJECTED, Outcome
 from cluster.pipeline.faults.rule import ERROR
+from cluster.pipeline.log_entry import identity_digest
 from services.postgres.proxy import messages as m
+from services.postgres.proxy.identity import identity_of
 from services.postgres.proxy.requests import CONNECT, PLAIN_VERBS, SHUTDOWN, PostgresProtocol, StatementRequest
-from services.postgres.proxy.statements import CACHED_BYTES_MAX, Statement, isolation_level, scan
+from services.postgres.proxy.statements import CACHED_BYTES_MAX, Statement, Table, isolation_level, scan
 
 QUERIES_BYTES_MAX = 4 << 20
 """The memory in which a session remembers its prepared statements, and likewise its portals."""
@@ -18,7 +20,7 @@ ENTRY_BYTES = 200
 NAME_BYTES_MAX = 63
 """The length up to which the server compares names."""
 TABLES_MAX = 64
-"""The number of written tables that a transaction remembers."""
+"""The number of written tables that a transaction remembers, and likewise of distinct writes."""
 SERVER_BLOCK_BYTES = 8192
 """The size of the server's send buffer. It sends an incomplete message only when this buffer is full."""
 
@@ -28,10 +30,11 @@ Read: TypeAlias = tuple[bool, bytes, float]
 _HEADER_BYTES = 5
 """The size of a message's type and length."""
 _PREFIX_BYTES = 7
-"""The length of the start of a query that is looked up in `_BY_PREFIX`: a verb of six letters and a space."""
+"""The length of the start of a query that is looked up in `_BY_PREFIX`: a verb and a space, or `MERGE I`."""
 _SUCCESS_BYTES_MAX = 32
 """The number of bytes at the end of a response in which `_SUCCESS` is searched."""
-_BY_PREFIX = {f"{word} ".encode(): Statement(verb) for verb in PLAIN_VERBS for word in (verb, verb.lower())}
+_PREFIXES = {verb: f"{verb} INTO".encode()[:_PREFIX_BYTES] for verb in PLAIN_VERBS}
+_BY_PREFIX = {start: Statement(verb) for verb, prefix in _PREFIXES.items() for start in (prefix, prefix.lower())}
 _BY_TEXT = {
     word + end: scan(word)[0] for word in (b"BEGIN", b"begin", b"COMMIT", b"commit", b"END") for end in (b"", b";")
 }
@@ -73,6 +76,7 @@ class Session:
     """The prepared statements, the transaction and the unanswered requests of a connection."""
 
     def __init__(self, protocol: PostgresProtocol, connection: str, parameters: dict[str, str]) -> None:
+        self._pipeline = protocol.pipeline
         self._count = protocol.count
         self._durations = protocol.durations
         self._operations = protocol.operations
@@ -85,7 +89,7 @@ class Session:
         self._awaits_sync = False
         """Whether the server ignores all messages until the next Sync, because an extended query has failed."""
         database = parameters.get("database") or self._user
-        self._last: StatementRequest | None = self._new_request(CONNECT, [database])
+        self._last: StatementRequest | None = self._new_request(CONNECT, [Table(database, "")])
         """The last request that succeeded. Its commit can still fail, until ReadyForQuery."""
         self._is_logged_in = False
         self._prepared = _Queries()
@@ -101,8 +105,9 @@ class Session:
         startup_options = " ".join(f"{name}={value}" for name, value in parameters.items())
         self._default_isolation = isolation_level(startup_options)
         self._isolation = self._default_isolation
-        self._written: dict[str, None] = {}
+        self._written: dict[Table, None] = {}
         """The tables that the current transaction has written, as an ordered set."""
+        self._write_identities: set[bytes] = set()
         self._has_written = False
         self._is_idempotent = True
         """Whether all writes of the current transaction are idempotent."""
@@ -316,10 +321,11 @@ class Session:
         is_certain = not self._backslash_settings and not self.pending and self._last is None
         return query if is_certain else query.partition(b"\\")[0]
 
-    def _new_request(self, verb: str, tables: Iterable[str] = ()) -> StatementRequest:
+    def _new_request(self, verb: str, tables: Iterable[Table]) -> StatementRequest:
         request = StatementRequest(self._operations[verb], self._connection)
         request.user = self._user
-        request.find_resources(iter, tables)
+        request.tables = tuple(tables)
+        request.find_resources(iter, (table.name for table in request.tables))
         return request
 
     def _start(self, statements: Iterable[Statement], is_simple: bool) -> None:
@@ -367,6 +373,8 @@ class Session:
         request.status_before = self._status
         request.isolation = self._isolation
         request.is_write = self._has_written if is_commit else statement.is_write
+        if self._pipeline.fault_injector is not None:
+            request.identity = identity_digest(self._write_identities) if is_commit else identity_of(statement.text)
         if is_commit or self._status == "I":
             request.has_effects = request.is_write
             request.is_idempotent = self._is_idempotent if is_commit else statement.is_idempotent
@@ -375,6 +383,8 @@ class Session:
             self._is_idempotent = self._is_idempotent and statement.is_idempotent
             free_slots = TABLES_MAX - len(self._written)
             self._written |= dict.fromkeys(statement.tables[:free_slots])
+            if len(self._write_identities) < TABLES_MAX:
+                self._write_identities.add(request.identity.encode())
         return request
 
     def _end_transaction(self, *, is_chained: bool = False) -> None:
@@ -384,5 +394,6 @@ class Session:
             self._status = "I"
             self._isolation = self._default_isolation
         self._written = {}
+        self._write_identities.clear()
         self._has_written = False
         self._is_idempotent = True

@@ -1,13 +1,15 @@
-"""Finds the verb and the tables of SQL statements. It is a scanner, not a parser: literals never reach its results."""
+"""Finds the verb and the tables of SQL statements. It is a scanner, not a parser: literals never become names."""
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import islice, pairwise
 from operator import itemgetter
+from typing import NamedTuple
 
 from cluster.pipeline.core import UNKNOWN
+from services.postgres.proxy.functions import calls_writing_function
 
 ROW_WRITES = frozenset({"INSERT", "UPDATE", "DELETE", "MERGE"})
 WRITES = ROW_WRITES | set("ALTER CALL COMMENT CREATE DO DROP GRANT IMPORT NOTIFY REFRESH REVOKE TRUNCATE".split())  # noqa: SIM905
@@ -18,6 +20,8 @@ VERBS = WRITES | set(
 )
 CACHED_BYTES_MAX = 4096
 STATEMENTS_MAX = 256
+LITERAL = "'"
+"""The word that stands for a string or a number."""
 
 _SYNONYMS = {"END": "COMMIT", "START": "BEGIN", "ABORT": "ROLLBACK", "VALUES": "SELECT", "TABLE": "SELECT"}
 _QUERIES = ROW_WRITES | {"SELECT", "VALUES", "TABLE"}
@@ -42,6 +46,14 @@ _COMMENT_MARK = re.compile(rb"/\*|\*/")
 _NAME = re.compile(r'[^\W\d]|".+"\Z')
 
 
+class Table(NamedTuple):
+    """A table as a statement names it."""
+
+    name: str
+    schema: str
+    """Empty if the statement leaves it to the search path."""
+
+
 @dataclass(frozen=True, slots=True)
 class Statement:
     """The description of one statement."""
@@ -49,8 +61,8 @@ class Statement:
     verb: str = UNKNOWN
     offset: int = 0
     """The position of its first keyword in the query."""
-    tables: tuple[str, ...] = ()
-    """The tables that it writes, or else the main one that it reads, without their schemas."""
+    tables: tuple[Table, ...] = ()
+    """The tables that it writes, or else the main one that it reads."""
     is_write: bool = False
     is_idempotent: bool = True
     ends_transaction: bool = False
@@ -64,6 +76,8 @@ class Statement:
     """The name in PREPARE or EXECUTE."""
     body: bytes = b""
     """The statement in PREPARE."""
+    text: bytes = field(default=b"", repr=False)
+    """The source of a statement that can access rows. It contains literals, so only its identity may be logged."""
 
 
 def scan(query: bytes) -> tuple[Statement, ...]:
@@ -84,15 +98,16 @@ def isolation_level(text: str) -> str:
 
 
 def _scan(query: bytes) -> tuple[Statement, ...]:
-    return tuple(_describe(query, words, offsets) for words, offsets in islice(_split(query), STATEMENTS_MAX))
+    statements = islice(split_statements(query), STATEMENTS_MAX)
+    return tuple(_describe(query, words, offsets) for words, offsets in statements)
 
 
 _scan_cached = lru_cache(maxsize=1024)(_scan)
 _scan_large_cached = lru_cache(maxsize=32)(_scan)
 
 
-def _split(query: bytes) -> Iterator[tuple[list[str], list[int]]]:
-    """Yields the words and symbols of each statement in upper case, their offsets, and its end. A literal is `'`."""
+def split_statements(query: bytes) -> Iterator[tuple[list[str], list[int]]]:
+    """Yields the words and symbols of each statement in upper case, their offsets, and its end."""
     words: list[str] = []
     offsets: list[int] = []
     position = 0
@@ -101,7 +116,7 @@ def _split(query: bytes) -> Iterator[tuple[list[str], list[int]]]:
         kind = token.lastgroup or ""
         position = token.end()
         if kind == "literal":
-            word = "'"
+            word = LITERAL
         elif kind == "word":
             word = token[kind].upper().decode(errors="replace")
         else:
@@ -150,7 +165,7 @@ def _describe(query: bytes, words: list[str], offsets: list[int]) -> Statement:
     offset = offsets[0]
     end = offsets[-1]
     if verb in _QUERIES or verb in ("WITH", "("):
-        return _describe_query(words, offset)
+        return _describe_query(words, offset, query[offset:end])
     if verb in ("COMMIT", "ROLLBACK"):
         is_prepared = "PREPARED" in words
         ends_transaction = not is_prepared and "TO" not in words
@@ -161,7 +176,7 @@ def _describe(query: bytes, words: list[str], offsets: list[int]) -> Statement:
         is_for_session = "CHARACTERISTICS" in words or "DEFAULT_TRANSACTION_ISOLATION" in words
         return Statement(verb, offset, isolation=isolation, is_for_session=is_for_session)
     if verb in ("PREPARE", "EXECUTE"):
-        name = "".join(_table_at(words, 1))
+        name = "".join(table.name for table in _table_at(words, 1))
         body = b""
         if verb == "PREPARE" and "AS" in words:
             body_offset = offsets[words.index("AS") + 1]
@@ -170,22 +185,23 @@ def _describe(query: bytes, words: list[str], offsets: list[int]) -> Statement:
     if verb not in VERBS:
         return Statement(UNKNOWN, offset)
 
-    tables: tuple[str, ...] = ()
+    tables: tuple[Table, ...] = ()
     if verb in ("COPY", "TRUNCATE", "LOCK"):
         tables = _table_at(words, 1)
     elif "TABLE" in words[:4]:  # As in CREATE GLOBAL TEMPORARY TABLE.
         tables = _table_at(words, words.index("TABLE"))
     is_load = verb == "COPY" and words[1:2] != ["("] and "FROM" in words
-    return Statement(verb, offset, tables, is_write=is_load or verb in WRITES, is_idempotent=not is_load)
+    is_write = is_load or verb in WRITES
+    return Statement(verb, offset, tables, is_write=is_write, is_idempotent=not is_load, text=query[offset:end])
 
 
-def _describe_query(words: list[str], offset: int) -> Statement:
+def _describe_query(words: list[str], offset: int, text: bytes) -> Statement:
     """Describes a query or a write of rows. Its verb is that of the first clause in the fewest parentheses."""
     verb = UNKNOWN
     verb_depth = len(words)
     levels = [""]  # The verb in each open parenthesis, or SET within assignments. It is never empty.
-    written: list[str] = []
-    read: list[tuple[int, str]] = []  # The depth and the name of each table that is read.
+    written: list[Table] = []
+    read: list[tuple[int, Table]] = []  # Each table that is read, with its depth.
     aliases: set[str] = set()  # The names that WITH defines.
     inserts = 0
     accumulates = False  # Whether an assignment may depend on the old value, as in SET n = n + 1.
@@ -206,7 +222,7 @@ def _describe_query(words: list[str], offset: int) -> Statement:
             if word == "INSERT":
                 inserts += 1
         elif levels[-1] == "WITH" and previous in ("WITH", "RECURSIVE", ","):
-            aliases.update(_table_at(words, index))
+            aliases.update(table.name for table in _table_at(words, index))
         elif levels[-1] == "WITH" and word == "SELECT":  # It follows a SEARCH or CYCLE clause.
             verb_depth = len(levels)
             levels[-1] = word
@@ -220,39 +236,45 @@ def _describe_query(words: list[str], offset: int) -> Statement:
 
         is_from_clause = word == "FROM" and levels[-1] == "SELECT" and previous != "DISTINCT"
         if is_from_clause or (word == "TABLE" and levels[-1] == "TABLE"):
-            names = _table_at(words, index + 1, is_call_possible=True)
-            read += [(len(levels), name) for name in names]
+            sources = _table_at(words, index + 1, is_call_possible=True)
+            read += [(len(levels), table) for table in sources]
 
     tables = tuple(dict.fromkeys(written)) if written else _outermost_table(read, aliases)
     is_idempotent = not accumulates and inserts <= words.count("CONFLICT")
-    return Statement(verb, offset, tables, is_write=bool(written), is_idempotent=is_idempotent)
+    is_write = bool(written) or calls_writing_function(words, aliases)
+    return Statement(verb, offset, tables, is_write=is_write, is_idempotent=is_idempotent, text=text)
 
 
-def _outermost_table(read: list[tuple[int, str]], aliases: set[str]) -> tuple[str, ...]:
-    """Returns the first name of the least depth that is not an alias, or nothing."""
-    for _, name in sorted(read, key=itemgetter(0)):
-        if name not in aliases:
-            return (name,)
+def _outermost_table(read: list[tuple[int, Table]], aliases: set[str]) -> tuple[Table, ...]:
+    """Returns the first table of the least depth that is not an alias, or nothing."""
+    for _, table in sorted(read, key=itemgetter(0)):
+        if table.name not in aliases:
+            return (table,)
     return ()
 
 
-def _table_at(words: list[str], start: int, *, is_call_possible: bool = False) -> tuple[str, ...]:
-    """Returns the name that follows any keywords at a position, or nothing. Only a system schema is kept."""
+def _table_at(words: list[str], start: int, *, is_call_possible: bool = False) -> tuple[Table, ...]:
+    """Returns the table that follows any keywords at a position, or nothing. A name includes only a system schema."""
     words = words[start : start + _TABLE_WORDS]
     index = 0
     while index < len(words) and words[index] in _BEFORE_TABLE:
         index += 1
     schema = ""
     while words[index + 1 : index + 2] == ["."]:
-        schema = words[index].strip('"').lower()
+        schema = _identifier(words[index])
         index += 2
     if index >= len(words) or not _NAME.match(words[index]):
         return ()
     if is_call_possible and words[index + 1 : index + 2] == ["("]:
         return ()
-    word = words[index]
-    # PostgreSQL converts only the ASCII letters of an unquoted name to lower case, as `bytes.lower` does.
-    name = word[1:-1].replace('""', '"') if word[0] == '"' else word.encode().lower().decode()
+    name = _identifier(words[index])
     if schema == "information_schema":
-        return (f"{schema}.{name}",)
-    return (name,)
+        name = f"{schema}.{name}"
+    return (Table(name, schema),)
+
+
+def _identifier(word: str) -> str:
+    if word.startswith('"'):
+        return word[1:-1].replace('""', '"')
+    # PostgreSQL converts only the ASCII letters of an unquoted name to lower case, as `bytes.lower` does.
+    return word.encode().lower().decode()

@@ -1,6 +1,7 @@
 """Request faults on one cache node: ordering, durability, the conditions of each error, and the hints."""
 
 import asyncio
+from hashlib import sha1
 from types import SimpleNamespace
 
 import pytest
@@ -463,3 +464,35 @@ async def test_hints(cache, commands, worthwhile, is_idempotent, expiry_s):
         is_idempotent,
         expiry_s,
     )
+
+
+async def test_a_script_has_one_identity_however_it_is_sent(cache):
+    async def identities(*commands):
+        return [cache.support.identity(await cache.last_request(*each.split(";"))) for each in commands]
+
+    digest = sha1(b"return(1)", usedforsecurity=False).hexdigest()
+    calls = ["EVAL return(1) 0", "EVAL_RO return(1) 0 a", f"EVALSHA {digest.upper()} 0", f"EVALSHA_RO {digest} 0"]
+    transactions = [f"MULTI;{call};EXEC" for call in calls]
+    assert len(set(await identities(*calls))) == 1
+    assert len(set(await identities(*transactions))) == 1
+    assert len(set(await identities("FCALL f 0", "FCALL_RO f 0 a"))) == 1
+    others = ["EVAL return(2) 0", "MULTI;EVAL return(2) 0;EXEC", "MULTI;INCR a;EXEC", "FCALL f 0", "FCALL g 0", "GET a"]
+    distinct = [calls[0], transactions[0], *others]
+    assert len(set(await identities(*distinct))) == len(distinct)
+
+
+@pytest.mark.parametrize(
+    ("command", "block_s"),
+    [
+        ("BLPOP l 1.5", 1.5),
+        ("BLMOVE l m LEFT LEFT 0", 0),
+        ("BLMPOP 2 1 l LEFT", 2),
+        ("XREAD block 250 STREAMS s 0", 0.25),
+        ("XREAD STREAMS s 0", None),
+        ("BLPOP l soon", None),
+        ("LPOP l", None),
+    ],
+)
+async def test_a_blocking_read_has_its_timeout_as_a_hint(cache, command, block_s):
+    request = await cache.last_request("RPUSH l 1", "XADD s * a 1", command)
+    assert cache.support.block_s(request) == block_s

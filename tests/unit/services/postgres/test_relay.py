@@ -12,6 +12,7 @@ from cluster.pipeline import ClientRequest, Interceptor, Pipeline
 from cluster.pipeline.faults.injector import FaultInjector
 from cluster.pipeline.faults.messages import NewRule, NodeRule
 from cluster.pipeline.metrics import RequestMetrics
+from cluster.pipeline.request_pattern import RequestPattern
 from net.relay import RelayEnd
 from runtime.real import SystemClock, SystemRandomness
 from services.postgres.proxy.messages import HEAD_BYTES_MAX, Framer, encode_error
@@ -60,8 +61,10 @@ class Recorder(Interceptor):
 
     def __init__(self) -> None:
         self.lines: list[str] = []
+        self.requests: list[ClientRequest] = []
 
     def on_finish(self, request: ClientRequest) -> None:
+        self.requests.append(request)
         self.lines.append(" ".join([request.operation.name, *map(str, request.resources), request.outcome]))
 
 
@@ -349,4 +352,68 @@ async def test_prepared_statements_and_portals_use_limited_memory(is_logging: bo
     used = tracemalloc.get_traced_memory()[0]
     tracemalloc.stop()
     assert used < 10 << 20
+    await connection.close()
+
+
+async def run_queries(connection: Connection, *queries: str) -> list[Any]:
+    """Returns the last request of each simple query."""
+    connection.pipeline.install(connection.recorder)
+    connection.injector.record_kinds(True)
+    await connection.exchange(b"", READY)
+    requests = []
+    for query in queries:
+        await connection.exchange(message(b"Q", query.encode() + b"\0"), DONE * (query.count(";") + 1) + READY)
+        requests.append(connection.recorder.requests[-1])
+    return requests
+
+
+async def test_a_statement_has_one_identity_in_each_protocol() -> None:
+    connection = Connection(0)
+    requests = await run_queries(connection, "UPDATE b SET n = 7", "PREPARE p AS UPDATE b SET n = $1; EXECUTE p(2)")
+    await connection.exchange(*PREPARE)
+    await connection.exchange(BIND + EXECUTE + SYNC, message(b"2") + DONE + READY)
+    (identity,) = {request.identity for request in (*requests, connection.recorder.requests[-1])}
+    assert identity
+    await connection.close()
+
+
+async def test_a_commit_has_the_identity_of_its_writes() -> None:
+    connection = Connection(0)
+    bodies = "UPDATE b SET n = 1", "UPDATE b SET m = 1", "TABLE b; UPDATE b SET n = 2"
+    first, other, retry = await run_queries(connection, *(f"BEGIN; {body}; COMMIT" for body in bodies))
+    assert first.identity == retry.identity
+    assert first.identity != other.identity
+    await connection.close()
+
+
+@pytest.mark.parametrize(
+    ("resource", "expected"),
+    [
+        ("orders", [True, True, True, True]),
+        ("public.orders", [True, True, False, True]),
+        ("public.*", [True, True, False, True]),
+        ("Audit.orders", [True, False, True, False]),
+        ("public.carts", [False, False, False, False]),
+        ("p*", [False, False, False, False]),
+    ],
+)
+async def test_a_rule_may_name_a_schema(resource: str, expected: list[bool]) -> None:
+    connection = Connection(0)
+    queries = [f"DELETE FROM {table}" for table in ("orders", "PUBLIC.orders", '"Audit".orders')]
+    requests = await run_queries(connection, *queries, "BEGIN; DELETE FROM public.orders; COMMIT")
+    support = connection.pipeline.protocol("postgres").fault_support
+    assert [
+        support.selects(request, RequestPattern.parse(f"postgres:*:{resource}")) for request in requests
+    ] == expected
+    assert not support.selects(requests[1], RequestPattern.parse(f"postgres:INSERT:{resource}"))
+    await connection.close()
+
+
+@pytest.mark.parametrize("query", [b"MERGE INTO a USING b ON true", b"merge into a using b on true", b"insert into a"])
+async def test_frequent_statements_are_counted_without_a_scan(query: bytes) -> None:
+    connection = Connection(0)
+    await connection.exchange(b"", READY)
+    next(connection.metrics.collect())  # Replays the login to the session.
+    request = (True, message(b"Q", query + b"\0"), 0.0)
+    assert connection.session.count_round_trips([request, (False, DONE + READY, 0.1), request], 0) == 2
     await connection.close()

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from cluster.pipeline.core import UNKNOWN
+from services.postgres.proxy.identity import identity_of
 from services.postgres.proxy.statements import VERBS, scan
 
 HIDDEN = "; COMMIT; DELETE FROM secret "
@@ -25,7 +26,7 @@ LITERALS = [
 
 
 def describe(query: str) -> str:
-    return "; ".join(" ".join([each.verb, *each.tables]) for each in scan(query.encode()))
+    return "; ".join(" ".join([each.verb, *(table.name for table in each.tables)]) for each in scan(query.encode()))
 
 
 @pytest.mark.parametrize(
@@ -70,6 +71,15 @@ def test_verbs_and_tables(query: str, expected: str) -> None:
         ("UPDATE orders SET n = -1, m = $1", True, True),
         ("UPDATE orders SET n = (SELECT n FROM b WHERE c) - 1", True, False),
         ("UPDATE orders SET tags = tags || 'a'", True, False),
+        ("SELECT add_job($1)", True, True),
+        ('SELECT * FROM pgmq."send"($1)', True, True),
+        ("SELECT (worker.add_job($1)).id", True, True),
+        ("SELECT id, claim(id) FROM jobs", True, True),
+        ("SELECT pg_catalog.pg_notify('a', 'b')", True, True),
+        ("SELECT COUNT(*), coalesce(max(n), 0), now(), pg_advisory_lock(1), to_json(a) FROM orders", False, True),
+        ("SELECT EXISTS(SELECT (1) FROM a WHERE (b IN (1) AND NOT (c))), CAST(d AS numeric(9, 2))", False, True),
+        ("SELECT DISTINCT ON (a) sum(b) FILTER (WHERE c) OVER (ORDER BY d) FROM unnest($1) AS t(a)", False, True),
+        ("WITH a(n) AS (VALUES (1), (2)), b(n) AS (TABLE a) SELECT * FROM b JOIN (TABLE a) c USING (n)", False, True),
         ("COPY orders FROM STDIN", True, False),
         ("COPY (SELECT * FROM orders) TO STDOUT", False, True),
     ],
@@ -122,4 +132,28 @@ def test_repetitive_input_is_scanned_in_linear_time(piece: str) -> None:
 def test_skipping_rows_does_not_change_the_result(row):
     insert = b"INSERT INTO t VALUES " + b", ".join(50 * [row]) + b" ON CONFLICT DO NOTHING; "
     first, second = scan(insert + b"TABLE u")
-    assert (first.tables, first.is_idempotent, second.tables, second.offset) == (("t",), True, ("u",), len(insert))
+    assert (first.tables[0].name, first.is_idempotent) == ("t", True)
+    assert (second.tables[0].name, second.offset) == ("u", len(insert))
+
+
+def identity(query: str) -> str:
+    return identity_of(scan(query.encode())[-1].text)
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        ("UPDATE a SET n = 1 WHERE id = 'x'", "BEGIN; update a /* retry */ set n=-2.5 where id=$1"),
+        ("UPDATE a SET done = true, note = NULL", "UPDATE a SET done = false, note = $$b$$"),
+        ("DELETE FROM a WHERE id IN (1)", "DELETE FROM a WHERE id IN ($1, $2, $3)"),
+        ("INSERT INTO test_17.a VALUES (1, 'x')", "INSERT INTO test_18.a VALUES (1, 'x'), (2, 'y')"),
+    ],
+)
+def test_the_identity_does_not_depend_on_values(one, other):
+    assert identity(one) == identity(other)
+
+
+def test_different_statements_have_different_identities():
+    assignments = ["n = 1", "m = 1", "n = n + 1", "n = n - 1", "n = 1 WHERE m = 1"]
+    queries = [*(f"UPDATE a SET {each}" for each in assignments), "SELECT f()", "SELECT g()", "CALL f()", "CALL g()"]
+    assert len(set(map(identity, queries))) == len(queries)
