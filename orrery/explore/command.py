@@ -60,6 +60,9 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         metavar="TEMPLATE",
         help="the command that runs one test of that file, with a placeholder such as {name} or {name_regex}",
     )
+    command.add_argument(
+        "--whole-command", action="store_true", help="explore the command as one test, even if its runner is recognized"
+    )
     command.add_argument("--races", action="store_true", help="also run two equal calls at once (pytest only)")
     command.add_argument(
         "--recover", metavar="COMMAND", type=_parse_command, default=(), help="the command to run after a crash"
@@ -85,6 +88,7 @@ def run(
     hang_after: float,
     tests_from: str | None,
     test_command: str | None,
+    whole_command: bool,
     races: bool,
     recover: tuple[str, ...],
     check: tuple[str, ...],
@@ -107,6 +111,7 @@ def run(
         hang_after_s=hang_after,
         tests_from=Path(tests_from) if tests_from else None,
         test_command=_parse_template(test_command) if test_command else (),
+        is_whole_command=whole_command,
         explores_races=races,
         recover_command=recover,
         check_command=check,

@@ -101,19 +101,24 @@ def _is_confirmed(
 
 def replay_words(options: Mapping[str, Any], target: Target, rule: str) -> list[str]:
     """Returns the `orrery run` command that repeats a rerun on the same kind of cluster."""
-    words = ["orrery", "run"]
+    selection = [f"--test={target.name}"] if target.needs_selection else []
+    return ["orrery", "run", *cluster_words(options), "--fault", rule, *selection, "--", *target.command]
+
+
+def cluster_words(options: Mapping[str, Any]) -> list[str]:
+    """Returns the command-line options that describe the same kind of cluster."""
+    words = []
     for name in ("services", "profile", "ports", "port_base", "host"):
         if options.get(name) is not None:
             words += [f"--{name.replace('_', '-')}", str(options[name])]
-    words += [f"--{name}" for name in ("dev", "secure", "users", "insecure") if options.get(name)]
+    words += [f"--{name}" for name in ("dev", "secure", "users", "insecure", "http") if options.get(name)]
     if options.get("dev") is False:
         words.append("--no-dev")
     if options.get("timeout", TIMEOUT_S_DEFAULT) != TIMEOUT_S_DEFAULT:
         words += ["--timeout", f"{options['timeout']:g}"]
     for setting in options.get("settings", ()):
         words += ["--set", setting]
-    selection = [f"--test={target.name}"] if target.needs_selection else []
-    return [*words, "--fault", rule, *selection, "--", *target.command]
+    return words
 
 
 def _is_worth_showing(entry: LogEntry) -> bool:

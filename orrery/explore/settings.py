@@ -22,6 +22,8 @@ class Settings:
     hang_after_s: float
     tests_from: Path | None = None
     test_command: tuple[str, ...] = ()
+    is_whole_command: bool = False
+    """Whether the command is one test, even if its runner is recognized."""
     explores_races: bool = False
     recover_command: tuple[str, ...] = ()
     check_command: tuple[str, ...] = ()
