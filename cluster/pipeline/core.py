@@ -325,6 +325,10 @@ class FaultSupport:
         """
         return self.has_effects(request) or kind not in _REDUNDANT_FOR_READS
 
+    def is_poll(self, request: ClientRequest) -> bool:
+        """Returns whether a finished request has asked for new messages or events, whether or not it got any."""
+        return request.is_long_poll
+
     def has_effects(self, request: ClientRequest) -> bool:
         """Returns whether a finished request is a write."""
         return request.operation.is_write if request.is_write is None else request.is_write

@@ -30,7 +30,9 @@ class ControllerProcess:
     def start_cluster(self, *, port_base: int | str | None, timeout: float, **options: object) -> dict[str, str]:
         """Starts a cluster with the options of `add_cluster_arguments`, and returns the environment for commands."""
         port_base = None if port_base == "auto" else port_base
-        self.data_dir = self.request("create", port_base=port_base, timeout_s=timeout, project_dir=".", **options)
+        self.data_dir = self.request(
+            "create", port_base=port_base, timeout_s=timeout, project_dir=".", has_command=True, **options
+        )
         self.request("up")
         return dict(self.request("prepare_command"))
 

@@ -22,6 +22,8 @@ from orrery.cli.command_parser import keep_abbreviations
 from orrery.project.controller_process import ControllerProcess
 from orrery.project.terraform import terraform_variables
 from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
+from runtime.real.command_processes import Role, assign_role
 from runtime.terminal import print_error
 
 if TYPE_CHECKING:
@@ -49,7 +51,9 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         help="a fault rule, such as 'redis:INCR*#1 drop-response'; under pytest, it applies to each test's body;"
         " repeatable",
     )
-    command.add_argument("--test", metavar="NODE_ID", help="with --fault, run only this test of the command's pytest")
+    command.add_argument(
+        "--test", metavar="NODE_ID", help="with --fault, run only this test of pytest or of a Node runner"
+    )
     keep_abbreviations(command, "--timeout", "--t")
     command.add_argument("argv", nargs=argparse.REMAINDER, metavar="COMMAND", help="the command and its arguments")
 
@@ -111,7 +115,7 @@ def _run_command(
     signal.signal(signal.SIGCHLD, lambda *_: None)  # macOS discards a blocked signal that has no handler.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
     try:
-        process = _start_command(argv, environment, mask)
+        process = _start_command(argv, environment, mask, ClusterDirectory(controller.data_dir))
     except OSError as error:
         is_missing = isinstance(error, FileNotFoundError)
         print_error(f"{argv[0]}: {'command not found' if is_missing else error.strerror}")
@@ -131,16 +135,21 @@ def _run_command(
 
 
 def _start_command(
-    argv: Sequence[str], environment: Mapping[str, str], mask: Iterable[int]
+    argv: Sequence[str], environment: Mapping[str, str], mask: Iterable[int], directory: ClusterDirectory
 ) -> "subprocess.Popen[bytes]":
     """Starts a command with a signal mask. As in execvp(3), a script without a shebang line runs in /bin/sh."""
+
+    def prepare_process() -> None:
+        # A fast command could send its first request before the controller has assigned this role.
+        assign_role(directory.processes_dir, os.getpid(), Role.COMMAND)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def start(arguments: Sequence[str]) -> "subprocess.Popen[bytes]":
         return subprocess.Popen(
             arguments,
             env=environment,
             close_fds=False,  # Such as those of make's job server.
-            preexec_fn=lambda: signal.pthread_sigmask(signal.SIG_SETMASK, mask),  # noqa: PLW1509 - there are no threads
+            preexec_fn=prepare_process,  # noqa: PLW1509 - there are no threads
         )
 
     try:

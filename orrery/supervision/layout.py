@@ -75,6 +75,8 @@ def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) 
     document["room_file"] = str(directory.space_limit_path(node.name))
     extra_settings: dict[str, Value] = {node.service.console: console_url(state)} if node.service.console else {}
     extra_settings |= dev_mode_settings(directory, state) | {"faults.enabled": True}
+    if directory.processes_dir.exists():
+        extra_settings["faults.processes_dir"] = str(directory.processes_dir)
     if state.profile == "small":
         # Without it, the first registration waits until gossip has found the registry.
         extra_settings["registration.endpoints"] = [

@@ -53,6 +53,7 @@ def _patterns() -> dict[str, list[str]]:
             "console.json",
             "orrery-directory",
             "orrery-init-pending",
+            "orrery-processes",
             "orrery-project.json",
             KAFKA_ADDRESS_FILE,
             SESSION_DATA,

@@ -50,6 +50,7 @@ from plugin.local.liveness import process_start_time
 from plugin.local.nodes import cluster_nodes, resolve_node
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.platform import disable_fsync
+from runtime.real import command_processes
 
 PARENT_POLL_S = 0.2
 """Seconds between an idle controller's checks that its parent is alive; forks can keep stdin open."""
@@ -120,10 +121,12 @@ class Controller:
         users: bool = False,
         host: str | None = None,
         insecure: bool = False,
+        has_command: bool = False,
     ) -> str:
         """Creates the test cluster's data directory, reserves its ports, and returns the directory's path.
 
         An option that is None comes from the project file that is found from `project_dir`, or has its default.
+        With `has_command`, the parent runs commands against the cluster, and fault rules may kill their processes.
         """
         host = host or layout.HOST
         require_safe_host(host, insecure=insecure, secure=bool(secure))
@@ -155,6 +158,8 @@ class Controller:
         self._session_data = SessionData(self._directory)
         self._directory.create()
         hide_from_git(self._directory.root)
+        if has_command and command_processes.is_supported():
+            self._directory.processes_dir.mkdir(mode=0o700)
         self._supervisor = Supervisor(self._directory, timeout_s)
         state = self._supervisor.prepare_state(
             options.services,
@@ -197,6 +202,7 @@ class Controller:
         if not Path(data_dir, RUN_MARKER).exists():
             raise OperatorError(f"{data_dir} is not a temporary cluster of `orrery run`")
         self._directory = ClusterDirectory(data_dir)
+        command_processes.protect_this_process(self._directory.processes_dir)
         self._timeout_s = timeout_s
         self._supervisor = Supervisor(self._directory, timeout_s)
         self._initial = self._directory.require_state()
@@ -237,9 +243,10 @@ class Controller:
         )
 
     def watch_command(self, pid: int) -> None:
-        """Records a process that must not outlive the cluster."""
+        """Records a process that must not outlive the cluster. Fault rules may kill it and its descendants."""
         if start := process_start_time(pid):
             self._commands.append((pid, start))
+            command_processes.assign_role(self._directory.processes_dir, pid, command_processes.Role.COMMAND)
 
     def failed_requests(self) -> list[str]:
         """Returns the last errors in the request log since `prepare_command`, as lines of text."""

@@ -120,6 +120,8 @@ class ClusterDirectory:
         """The directory in which nodes offer each other the sockets of shared ports."""
         self.owner_file = self.root / "config" / "orrery-directory"
         """The file that lists processes with the inode and path of the directory in which they were started."""
+        self.processes_dir = self.root / "config" / "orrery-processes"
+        """The directory that records which processes a fault rule may kill. Only a command's cluster has it."""
         self.console_history = self.root / "logs" / "console.history"
 
     def config_path(self, node: str) -> Path:

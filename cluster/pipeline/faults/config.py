@@ -14,3 +14,5 @@ class FaultsSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Nodes to which the fault API sends rules even if gossip has not found them, as name=host:port of their admin
     ports. `orrery up` sets it.
     """
+    processes_dir: str = ""
+    """The folder that records which processes `kill-client` may kill. Only `orrery run` and `orrery explore` set it."""

@@ -8,8 +8,16 @@ from typing import NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
-from cluster.pipeline.faults.messages import NODE_PATH, Coverage, NewRule, NodeRule, OperationFaults, RuleStatus
-from cluster.pipeline.faults.rule import KINDS, Rule
+from cluster.pipeline.faults.messages import (
+    NODE_PATH,
+    Coverage,
+    NewRule,
+    NodeOperationFaults,
+    NodeRule,
+    OperationFaults,
+    RuleStatus,
+)
+from cluster.pipeline.faults.rule import KILL_KINDS, KINDS, FaultKind, Rule
 
 CALL_S_MAX = 3.0
 
@@ -90,11 +98,12 @@ class ClusterFaults:
     async def operations(self) -> tuple[list[OperationFaults], dict[str, str]]:
         """Returns the operations that can get faults, sorted by name, and the failures as in `RuleList`."""
         failures: dict[str, str] = {}
-        results = await self._on_nodes(self._nodes, "GET", "/operations", b"", list[OperationFaults], failures)
+        results = await self._on_nodes(self._nodes, "GET", "/operations", b"", list[NodeOperationFaults], failures)
         operations: dict[tuple[str, str], OperationFaults] = {}
         for node in sorted(results):
             for entry in results[node]:
-                operations[entry.protocol, entry.operation] = entry
+                faults = entry.faults | {kind: [] for kind in entry.derived_kinds}
+                operations[entry.protocol, entry.operation] = OperationFaults(entry.protocol, entry.operation, faults)
         return [operations[key] for key in sorted(operations)], failures
 
     async def _collect(self, method: str, path: str) -> RuleList:
@@ -131,8 +140,12 @@ def _covers(coverage: Coverage, rule: Rule) -> bool:
     return _has_fault(coverage, rule) and not coverage.resource_error
 
 
+def _kinds_of(coverage: Coverage) -> list[FaultKind]:
+    return coverage.kinds + coverage.derived_kinds
+
+
 def _has_fault(coverage: Coverage, rule: Rule) -> bool:
-    if rule.kind not in coverage.kinds:
+    if rule.kind not in _kinds_of(coverage):
         return False
     return not rule.code or rule.code.lower() in map(str.lower, coverage.codes)
 
@@ -149,7 +162,12 @@ def _validate(rule: Rule, coverages: Collection[Coverage]) -> None:
         for protocol, names in coverage.operations.items():
             operations[protocol].update(names)
     rule.pattern.validate(operations)
-    kinds = [kind for kind in KINDS if any(kind in coverage.kinds for coverage in coverages)]
+    kinds = [kind for kind in KINDS if any(kind in _kinds_of(coverage) for coverage in coverages)]
+    if rule.kind in KILL_KINDS and rule.base_kind in kinds:
+        raise ValueError(
+            f"{rule.kind} needs the cluster of `orrery run` or `orrery explore` on Linux, because it kills only the "
+            "processes of their command; start the application with `orrery run -- COMMAND`"
+        )
     if rule.kind not in kinds:
         raise ValueError(f"no matching operation has the fault {rule.kind}; they have: {', '.join(kinds)}")
     codes = sorted({code for coverage in coverages for code in coverage.codes})

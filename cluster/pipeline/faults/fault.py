@@ -78,13 +78,16 @@ class Fault:
         delays: Delays,
         on_withdrawal: Callable[["Fault"], None],
     ) -> None:
-        self.kind: FaultKind = rule.kind
+        self.kind: FaultKind = rule.base_kind
+        """The fault that the protocol must produce. It is never a derived one."""
         self.code = code
         """For `error` and `error-after`, one of the names that `FaultSupport.error_codes` returns."""
-        self.delay_s = rule.delay_s
+        self.delay_s = rule.wait_s
+        self.kill_client: Callable[[], bool] | None = None
+        """For `kill-client-after`, the call that replaces the delay. It returns False if the client has exited."""
         self.is_applied = False
         """Set by the protocol if the request takes effect although its outcome is not `ok` or `partial`."""
-        self._pattern = rule.pattern
+        self._rule = rule
         self._protocol = protocol
         self._operation = operation
         self._delays = delays
@@ -92,8 +95,9 @@ class Fault:
         self._on_withdrawal = on_withdrawal
 
     def __str__(self) -> str:
-        value = f"{self.delay_s:g}s" if self.delay_s else self.code
-        return f"{self.kind}={value}" if value else self.kind
+        rule = self._rule
+        value = f"{rule.delay_s:g}s" if rule.delay_s else self.code
+        return f"{rule.kind}={value}" if value else rule.kind
 
     @property
     def is_cleared(self) -> bool:
@@ -102,11 +106,14 @@ class Fault:
 
     def selects(self, resource: Resource) -> bool:
         """Returns whether the rule matches one resource of the request, so that a fault can affect part of a batch."""
-        return self._pattern.matches(self._protocol, self._operation, (format_resource(resource),))
+        return self._rule.pattern.matches(self._protocol, self._operation, (format_resource(resource),))
 
     async def wait(self) -> None:
         """Waits for the rule's delay, or until all rules are cleared."""
-        await wait_for_event(self._released, self.delay_s)
+        if self.kill_client is None:
+            await wait_for_event(self._released, self.delay_s)
+        elif self.is_cleared or not self.kill_client():
+            self.withdraw()
 
     async def withhold(self, size: int) -> None:
         """Delays the response to a request that holds `size` bytes, unless such requests already hold too many."""

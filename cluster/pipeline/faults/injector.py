@@ -3,19 +3,21 @@
 import asyncio
 import logging
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
 from typing import Any, TypeAlias
 
 from cluster.pipeline.core import UNKNOWN, ClientRequest, Interceptor, Pipeline
+from cluster.pipeline.faults.derived import is_counted
 from cluster.pipeline.faults.fault import Delays, Fault
-from cluster.pipeline.faults.messages import RULES_NOTICE, Claim, Coverage, NodeRule, OperationFaults, RuleStatus
-from cluster.pipeline.faults.rule import DELAY, ERROR_KINDS, KINDS, FaultKind, Rule
+from cluster.pipeline.faults.messages import RULES_NOTICE, Claim, Coverage, NodeOperationFaults, NodeRule, RuleStatus
+from cluster.pipeline.faults.rule import BASE_KINDS, DELAY, ERROR_KINDS, KILL_CLIENT, KILL_KINDS, KINDS, FaultKind, Rule
 from cluster.pipeline.names import format_resource
 from cluster.pipeline.request_pattern import RequestPattern
 from runtime import Randomness
+from runtime.real.command_processes import LocalProcess, find_command_process
 
 RULES_MAX = 256
 
@@ -50,11 +52,11 @@ class _ActiveRule:
         """Numbers a matching request, and decides whether it gets the fault."""
         self._claims += 1
         nth = self.rule.nth
-        is_hit = not nth or self._claims == nth
+        is_hit = self._claims == nth if self.rule.hits_once else self._claims >= nth
         if is_hit and self.new.probability < 1:
             draw = blake2b(self._claims.to_bytes(8), key=self._seed, digest_size=8).digest()
             is_hit = int.from_bytes(draw) < self.new.probability * 2**64
-        is_exhausted = nth > 0 and self._claims >= nth
+        is_exhausted = self.rule.hits_once and self._claims >= nth
         return Claim(is_hit, is_exhausted)
 
     def withdraw_hit(self, reference: weakref.ref[ClientRequest], fault: Fault) -> None:
@@ -69,11 +71,15 @@ class FaultInjector(Interceptor):
 
     needs_every_request = True
 
-    def __init__(self, pipeline: Pipeline, node: str, random: Randomness, claim_remotely: RemoteClaim) -> None:
+    def __init__(
+        self, pipeline: Pipeline, node: str, random: Randomness, claim_remotely: RemoteClaim, processes_dir: str = ""
+    ) -> None:
+        """Creates an injector. Without `processes_dir`, it offers no fault that kills a client."""
         self._pipeline = pipeline
         self._node = node
         self._random = random
         self._claim_remotely = claim_remotely
+        self._processes_dir = processes_dir
         self._rules: dict[str, _ActiveRule] = {}
         self._delays = Delays()
         self._records_kinds = False
@@ -83,7 +89,7 @@ class FaultInjector(Interceptor):
     @property
     def longest_delay_s(self) -> float:
         """The longest delay of any rule. A node that forwards a request must wait that much longer for the response."""
-        return max((active.rule.delay_s for active in self._rules.values()), default=0.0)
+        return max((active.rule.wait_s for active in self._rules.values()), default=0.0)
 
     @property
     def has_forwarded_rules(self) -> bool:
@@ -121,24 +127,25 @@ class FaultInjector(Interceptor):
         kinds = support.kinds(operation)
         if self._records_kinds:
             applicable: list[FaultKind] = []
-            for kind in KINDS:
-                if kind not in kinds:
-                    continue
-                if kind in request.fault_kinds or support.applies(request, kind):
+            for kind in [*_in_order(kinds), *self._derive(kinds)]:
+                if kind in request.fault_kinds or is_counted(support, request, kind):
                     applicable.append(kind)
             request.fault_kinds = applicable
         matching = []
         for active in self._rules.values():
             rule = active.rule
-            if rule.kind not in kinds:
+            if rule.base_kind not in kinds:
                 continue
             resources = map(format_resource, request.resources)
             if not rule.pattern.matches(operation.protocol.name, operation.name, resources):
                 continue
             if _error_code(rule, request) is None:
                 continue
-            applies = support.applies if active.is_numbered else support.applies_unnumbered
-            if applies(request, rule.kind):
+            if active.is_numbered:
+                applies = is_counted(support, request, rule.kind)
+            else:
+                applies = support.applies_unnumbered(request, rule.base_kind)
+            if applies:
                 matching.append(active)
         for active in matching:
             active.matches += 1
@@ -166,8 +173,8 @@ class FaultInjector(Interceptor):
     def _inject(
         self, request: ClientRequest, matching: Sequence[_ActiveRule], claims: Sequence[Claim | None]
     ) -> Fault | None:
-        """Gives a request the fault of the oldest rule that hits it. Rules with `#NTH` go first: they hit only once."""
-        for active, claim in sorted(zip(matching, claims, strict=True), key=_lacks_nth):
+        """Gives a request the fault of the oldest rule that hits it. Rules that hit only once go first."""
+        for active, claim in sorted(zip(matching, claims, strict=True), key=_hits_repeatedly):
             if active.id not in self._rules:  # It was removed while another node numbered the request.
                 continue
             if claim is None:
@@ -176,15 +183,43 @@ class FaultInjector(Interceptor):
             active.is_exhausted |= claim.is_exhausted
             if not claim.is_hit or request.fault is not None:
                 continue
-            if active.rule.kind == DELAY and self._delays.is_full:
-                continue
-            active.hits += 1
-            code = _error_code(active.rule, request) or ""
-            # A cycle would keep the request's body until the next collection.
-            withdraw = partial(active.withdraw_hit, weakref.ref(request))
-            operation = request.operation
-            request.fault = Fault(active.rule, code, operation.protocol.name, operation.name, self._delays, withdraw)
+            request.fault = self._start_fault(active, request)
+            if request.fault is not None:
+                active.hits += 1
         return request.fault
+
+    def _start_fault(self, active: _ActiveRule, request: ClientRequest) -> Fault | None:
+        """Returns the fault for a request that a rule has selected, or None if the request cannot get it."""
+        rule = active.rule
+        if rule.kind == DELAY and self._delays.is_full:
+            return None
+        code = _error_code(rule, request) or ""
+        # A cycle would keep the request's body until the next collection.
+        withdraw = partial(active.withdraw_hit, weakref.ref(request))
+        operation = request.operation
+        fault = Fault(rule, code, operation.protocol.name, operation.name, self._delays, withdraw)
+        if rule.kind not in KILL_KINDS:
+            return fault
+        sender = self._find_killable_sender(request)
+        if sender is None:
+            return None
+        if rule.kind == KILL_CLIENT:
+            return fault if sender.kill() else None
+        fault.kill_client = sender.kill
+        return fault
+
+    def _find_killable_sender(self, request: ClientRequest) -> LocalProcess | None:
+        _, _, port = request.connection.rpartition(":")
+        if not self._processes_dir or not port.isdecimal():
+            return None
+        return find_command_process(self._processes_dir, int(port))
+
+    def _derive(self, kinds: Collection[FaultKind]) -> list[FaultKind]:
+        """Returns the faults that this process derives from an operation's own."""
+        derived = [kind for kind, base_kind in BASE_KINDS.items() if base_kind in kinds]
+        if self._processes_dir:
+            return derived
+        return [kind for kind in derived if kind not in KILL_KINDS]
 
     # ---- the admin port's interface
 
@@ -212,16 +247,16 @@ class FaultInjector(Interceptor):
                 if not rule.pattern._replace(resource="*").matches(name, operation.name, ()):
                     continue
                 kinds |= supported_kinds
-                if rule.kind in supported_kinds and resource != "*":
-                    resource_errors.append(support.resource_error(operation, rule.kind, resource))
+                if rule.base_kind in supported_kinds and resource != "*":
+                    resource_errors.append(support.resource_error(operation, rule.base_kind, resource))
                 if rule.kind in ERROR_KINDS & supported_kinds:
                     codes |= dict.fromkeys(support.error_codes(operation, rule.kind))
         # The resource is invalid only if it is invalid for every matching operation.
         resource_error = resource_errors[0] if resource_errors and all(resource_errors) else ""
-        ordered_kinds = [kind for kind in KINDS if kind in kinds]
-        return Coverage(operations, ordered_kinds, list(codes), self._is_forwarded(rule), resource_error)
+        is_forwarded = self._is_forwarded(rule)
+        return Coverage(operations, _in_order(kinds), list(codes), is_forwarded, resource_error, self._derive(kinds))
 
-    def operations(self) -> list[OperationFaults]:
+    def operations(self) -> list[NodeOperationFaults]:
         """Returns the operations that can get faults."""
         operations = []
         for name, protocol in self._pipeline.protocols.items():
@@ -234,11 +269,11 @@ class FaultInjector(Interceptor):
                 kinds = support.kinds(operation)
                 if not kinds:
                     continue
-                codes_by_kind: dict[FaultKind, list[str]] = {kind: [] for kind in KINDS if kind in kinds}
+                codes_by_kind: dict[FaultKind, list[str]] = {kind: [] for kind in _in_order(kinds)}
                 for kind, codes in codes_by_kind.items():
                     if kind in ERROR_KINDS:
                         codes.extend(support.error_codes(operation, kind))
-                operations.append(OperationFaults(name, operation.name, codes_by_kind))
+                operations.append(NodeOperationFaults(name, operation.name, codes_by_kind, self._derive(kinds)))
         return operations
 
     def add(self, rule_id: str, settings: NodeRule) -> RuleStatus:
@@ -322,9 +357,13 @@ class FaultInjector(Interceptor):
             self._pipeline.remove(self)
 
 
-def _lacks_nth(rule_and_claim: tuple[_ActiveRule, Claim | None]) -> bool:
+def _in_order(kinds: Collection[FaultKind]) -> list[FaultKind]:
+    return [kind for kind in KINDS if kind in kinds]
+
+
+def _hits_repeatedly(rule_and_claim: tuple[_ActiveRule, Claim | None]) -> bool:
     active, _ = rule_and_claim
-    return not active.rule.nth
+    return not active.rule.hits_once
 
 
 def _error_code(rule: Rule, request: ClientRequest) -> str | None:

@@ -60,13 +60,15 @@ class Coverage(msgspec.Struct):
     operations: dict[str, list[str]]
     """The names of the operations that can get faults, by protocol. A protocol that does not match has none."""
     kinds: list[FaultKind]
-    """The faults of the matching operations."""
+    """The faults of the matching operations, without the derived ones, which release 0.5 cannot decode."""
     codes: list[str]
     """The names of the matching operations' errors for the rule's fault."""
     is_forwarded: bool = False
     """Whether the node forwards requests of a matching protocol to other nodes."""
     resource_error: str = ""
     """The reason that the rule's resource fits none of the operations that have its fault, or empty."""
+    derived_kinds: list[FaultKind] = []
+    """The derived faults of the matching operations."""
 
 
 class OperationFaults(msgspec.Struct):
@@ -76,6 +78,12 @@ class OperationFaults(msgspec.Struct):
     operation: str
     faults: dict[FaultKind, list[str]]
     """The names of each fault's errors, with the default first. Only `error` and `error-after` have any."""
+
+
+class NodeOperationFaults(OperationFaults):
+    """The faults of an operation as a node reports them. Release 0.5 cannot decode a derived fault in `faults`."""
+
+    derived_kinds: list[FaultKind] = []
 
 
 class Claim(msgspec.Struct, frozen=True):

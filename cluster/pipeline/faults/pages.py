@@ -23,6 +23,7 @@ from net.http import HttpError, Response, Url
 from net.http.address import split_address
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime import Runtime
+from runtime.real.command_processes import protect_this_process
 
 _RULE_ID = re.compile(r"[0-9a-f]{1,32}")
 
@@ -45,7 +46,9 @@ class FaultPages:
     ) -> None:
         """Creates the API. `list_nodes` returns the admin addresses of the cluster's nodes, including this one."""
         self._counters = RemoteCounters(self._call_counter)
-        self.injector = FaultInjector(pipeline, node, runtime.random, self._counters.claim)
+        self.injector = FaultInjector(pipeline, node, runtime.random, self._counters.claim, section.processes_dir)
+        if section.processes_dir:
+            protect_this_process(section.processes_dir)
         self._runtime = runtime
         self._section = section
         self._cluster_keys = cluster_keys

@@ -42,7 +42,7 @@ STALE: Final = "stale"
 REBALANCE: Final = "rebalance"
 COMPACTED: Final = "compacted"
 SILENCE: Final = "silence"
-"""The request gets no response, and its connection stays open."""
+"""The request is applied but gets no response, and its connection stays open."""
 OUTAGE: Final = "outage"
 """Like `drop-request`, but `#NTH` also selects all later matches, so that every retry fails."""
 KILL_CLIENT: Final = "kill-client"
@@ -56,6 +56,13 @@ NETWORK_KINDS: frozenset[FaultKind] = frozenset({DROP_REQUEST, DROP_RESPONSE, DE
 ERROR_KINDS: frozenset[FaultKind] = frozenset({ERROR, ERROR_AFTER})
 DELAY_KINDS: frozenset[FaultKind] = frozenset({DELAY, DELAY_RESPONSE})
 KILL_KINDS: frozenset[FaultKind] = frozenset({KILL_CLIENT, KILL_CLIENT_AFTER})
+BASE_KINDS: dict[FaultKind, FaultKind] = {
+    SILENCE: DELAY_RESPONSE,
+    OUTAGE: DROP_REQUEST,
+    KILL_CLIENT: DROP_REQUEST,
+    KILL_CLIENT_AFTER: DELAY_RESPONSE,
+}
+"""The derived faults, each with the network fault that a protocol produces for it. See `derived.py`."""
 
 SYNTAX = "PROTOCOL:OPERATION[:RESOURCE][#NTH] FAULT[=VALUE]"
 DELAY_S_MAX = 3600.0
@@ -77,6 +84,20 @@ class Rule(NamedTuple):
     code: str = ""
     """The name of the error, or empty for the protocol's default."""
     delay_s: float = 0.0
+
+    @property
+    def base_kind(self) -> FaultKind:
+        """The fault that a protocol produces for this rule."""
+        return BASE_KINDS.get(self.kind, self.kind)
+
+    @property
+    def wait_s(self) -> float:
+        """The time for which the fault holds back a request or its response."""
+        return DELAY_S_MAX if self.kind == SILENCE else self.delay_s
+
+    @property
+    def hits_once(self) -> bool:
+        return self.nth > 0 and self.kind != OUTAGE
 
     @staticmethod
     def parse(text: str) -> "Rule":

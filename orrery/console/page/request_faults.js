@@ -19,6 +19,10 @@ const EFFECTS = {
   "stale": "returns an older result",
   "rebalance": "rebalances the consumer group",
   "compacted": "cancels the watch",
+  "silence": "is applied, and never responds",
+  "outage": "closes the connection, also for every retry",
+  "kill-client": "kills the sender, and is not applied",
+  "kill-client-after": "is applied, and kills the sender",
 };
 
 export class RequestFaults {

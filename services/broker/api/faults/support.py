@@ -48,6 +48,9 @@ class KafkaFaultSupport(FaultSupport):
     def is_worth_exploring(self, request: ClientRequest, kind: FaultKind) -> bool:
         return request.outcome in (OK, PARTIAL) and kind in _profile(request).worthwhile
 
+    def is_poll(self, request: ClientRequest) -> bool:
+        return self._requests.get(request.operation) is FetchRequest
+
     def is_idempotent(self, request: ClientRequest) -> bool:
         return _profile(request).is_idempotent
 

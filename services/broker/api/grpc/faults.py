@@ -31,6 +31,9 @@ class BrokerFaultSupport(GrpcFaultSupport):
             return _has_messages(request) and kind in (ERROR, DROP_RESPONSE, DELAY_RESPONSE)
         return request.operation.name != "Queues/Renew" and super().is_worth_exploring(request, kind)
 
+    def is_poll(self, request: ClientRequest) -> bool:
+        return request.operation.name == _RECEIVE
+
     def is_idempotent(self, request: ClientRequest) -> bool:
         subject = cast(GrpcRequest, request).subject
         if isinstance(subject, pb.SendRequest):

@@ -91,6 +91,9 @@ class SqsFaults(HttpFaultSupport):
             return kind != PARTIAL and kind not in _REDUNDANT_WITHOUT_EFFECT
         return super().is_worth_exploring(request, kind)
 
+    def is_poll(self, request: ClientRequest) -> bool:
+        return request.operation.name == _RECEIVE
+
     def is_idempotent(self, request: ClientRequest) -> bool:
         return request.operation.name not in _SENDS or _is_fifo(request)
 
