@@ -261,7 +261,7 @@ class Controller:
     def count_fault(self, rule_id: str) -> dict[str, int]:
         return self._rules.counts(rule_id)
 
-    def remove_fault(self, rule_id: str) -> dict[str, int]:
+    def remove_fault(self, rule_id: str) -> Mapping[str, int | str]:
         return self._rules.remove(rule_id)
 
     def kill(self, nodes: Sequence[str]) -> None:

@@ -22,18 +22,15 @@ def is_counted(support: FaultSupport, request: ClientRequest, kind: FaultKind) -
 
 def worthwhile_kinds(support: FaultSupport, request: ClientRequest) -> list[str]:
     """Returns the faults of a finished request that `orrery explore` should try, including the derived ones."""
-    worthwhile: list[str] = []
-    for kind in request.fault_kinds:
-        if kind not in BASE_KINDS and support.is_worth_exploring(request, kind):
-            worthwhile.append(kind)
+    own_kinds = [kind for kind in request.fault_kinds if kind not in BASE_KINDS]
+    derived_kinds = [kind for kind in request.fault_kinds if kind in BASE_KINDS]
+    worthwhile: list[str] = [kind for kind in own_kinds if support.is_worth_exploring(request, kind)]
     is_explored = bool(worthwhile)
-    for kind in request.fault_kinds:
-        if kind in BASE_KINDS and _is_worth_exploring(support, request, kind, is_explored=is_explored):
-            worthwhile.append(kind)
+    worthwhile += [kind for kind in derived_kinds if _is_worthwhile(support, request, kind, is_explored=is_explored)]
     return worthwhile
 
 
-def _is_worth_exploring(support: FaultSupport, request: ClientRequest, kind: FaultKind, *, is_explored: bool) -> bool:
+def _is_worthwhile(support: FaultSupport, request: ClientRequest, kind: FaultKind, *, is_explored: bool) -> bool:
     if kind == SILENCE:
         return is_explored or support.is_poll(request)
     if kind in KILL_KINDS:  # A kill at a read leaves the same data as a kill before the next write.

@@ -195,5 +195,6 @@ def _merge(results: Iterable[list[RuleStatus]]) -> list[RuleStatus]:
             total.matches += status.matches
             total.hits += status.hits
             total.uncounted += status.uncounted
+            total.similar += status.similar
             total.nodes = sorted(total.nodes + status.nodes)
     return sorted(merged.values(), key=lambda status: status.added)

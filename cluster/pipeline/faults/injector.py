@@ -9,7 +9,7 @@ from functools import partial
 from hashlib import blake2b
 from typing import Any, TypeAlias
 
-from cluster.pipeline.core import UNKNOWN, ClientRequest, Interceptor, Pipeline
+from cluster.pipeline.core import UNKNOWN, ClientRequest, FaultSupport, Interceptor, Pipeline
 from cluster.pipeline.faults.derived import is_counted
 from cluster.pipeline.faults.fault import Delays, Fault
 from cluster.pipeline.faults.messages import RULES_NOTICE, Claim, Coverage, NodeOperationFaults, NodeRule, RuleStatus
@@ -20,6 +20,7 @@ from runtime import Randomness
 from runtime.real.command_processes import LocalProcess, find_command_process
 
 RULES_MAX = 256
+SIMILAR_REQUESTS_MAX = 5
 
 RemoteClaim: TypeAlias = Callable[[str, str], Awaitable[Claim | None]]
 """Calls `claim` for a rule's ID at the node with an admin address. Returns None if that fails."""
@@ -45,8 +46,28 @@ class _ActiveRule:
         """The number of matching requests that the counter node failed to number."""
         self.is_exhausted = False
         """Whether the request with the number `#NTH` has been seen, so that the rule cannot hit again."""
+        self.similar: dict[str, None] = {}
+        """The names of the requests that resembled the pattern before its first match, in their order of arrival."""
         self._seed = seed
         self._claims = 0
+
+    def applies(self, support: FaultSupport, request: ClientRequest) -> bool:
+        """Returns whether a request that the pattern selects can get the rule's fault."""
+        if _error_code(self.rule, request) is None:
+            return False
+        if self.is_numbered:
+            return is_counted(support, request, self.rule.kind)
+        return support.applies_unnumbered(request, self.rule.base_kind)
+
+    def record_miss(self, request: ClientRequest) -> None:
+        """Remembers a request that the pattern does not select, if it may be the one that the rule was meant for."""
+        if self.matches or len(self.similar) >= SIMILAR_REQUESTS_MAX:
+            return
+        protocol = request.operation.protocol.name
+        resources = [format_resource(resource) for resource in request.resources]
+        if self.rule.pattern.resembles(protocol, request.operation.name, resources):
+            name = ":".join([protocol, request.operation.name, *resources[:1]])
+            self.similar[name] = None
 
     def claim(self) -> Claim:
         """Numbers a matching request, and decides whether it gets the fault."""
@@ -126,26 +147,16 @@ class FaultInjector(Interceptor):
             return None
         kinds = support.kinds(operation)
         if self._records_kinds:
-            applicable: list[FaultKind] = []
-            for kind in [*_in_order(kinds), *self._derive(kinds)]:
-                if kind in request.fault_kinds or is_counted(support, request, kind):
-                    applicable.append(kind)
-            request.fault_kinds = applicable
+            offered = [*_in_order(kinds), *self._derive(kinds)]
+            earlier = request.fault_kinds  # A poll is offered to the rules twice.
+            request.fault_kinds = [kind for kind in offered if kind in earlier or is_counted(support, request, kind)]
         matching = []
         for active in self._rules.values():
-            rule = active.rule
-            if rule.base_kind not in kinds:
+            if active.rule.base_kind not in kinds:
                 continue
-            resources = map(format_resource, request.resources)
-            if not rule.pattern.matches(operation.protocol.name, operation.name, resources):
-                continue
-            if _error_code(rule, request) is None:
-                continue
-            if active.is_numbered:
-                applies = is_counted(support, request, rule.kind)
-            else:
-                applies = support.applies_unnumbered(request, rule.base_kind)
-            if applies:
+            if not support.selects(request, active.rule.pattern):
+                active.record_miss(request)
+            elif active.applies(support, request):
                 matching.append(active)
         for active in matching:
             active.matches += 1
@@ -346,6 +357,7 @@ class FaultInjector(Interceptor):
             hits=active.hits,
             uncounted=active.uncounted,
             nodes=[self._node],
+            similar=list(active.similar),
         )
 
     def _update_installation(self) -> None:

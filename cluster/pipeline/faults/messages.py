@@ -52,6 +52,8 @@ class RuleStatus(msgspec.Struct, kw_only=True):
     """The number of matching requests that got no fault because the node that numbers them did not respond."""
     nodes: list[str]
     """The nodes that have the rule."""
+    similar: list[str] = []
+    """The first requests that resembled the pattern without matching it, such as `redis:INCRBY:visits`."""
 
 
 class Coverage(msgspec.Struct):

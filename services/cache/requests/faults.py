@@ -151,6 +151,9 @@ class RedisFaultSupport(FaultSupport):
             return False
         return self.has_effects(request) or kind in _KINDS_FOR_READS
 
+    def is_poll(self, request: ClientRequest) -> bool:
+        return request.is_long_poll or (isinstance(request, RedisRequest) and _is_empty_poll(request))
+
     def has_effects(self, request: ClientRequest) -> bool:
         return isinstance(request, RedisRequest) and request.writes is not None and request.writes.has_writes
 
