@@ -24,10 +24,13 @@ def key(name: str) -> dict[str, Any]:
 
 
 class Shop:
+    cache_timeout_s: float | None = None
+
     def __init__(self) -> None:
         self.db = boto3.client("dynamodb")
         self.sqs = boto3.client("sqs")
-        self.cache = redis.Redis.from_url(os.environ["REDIS_URL"], decode_responses=True, socket_timeout=None)
+        cache_url = os.environ["REDIS_URL"]
+        self.cache = redis.Redis.from_url(cache_url, decode_responses=True, socket_timeout=self.cache_timeout_s)
         self.returns_url = self.sqs.get_queue_url(QueueName="returns")["QueueUrl"]
 
     def read(self, table: str, name: str) -> dict[str, Any]:

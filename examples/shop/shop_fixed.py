@@ -15,6 +15,9 @@ RESERVE = "if tonumber(redis.call('GET', KEYS[1]) or 0) < 1 then return 0 end re
 
 
 class FixedShop(Shop):
+    cache_timeout_s = 3
+    """2. The server enforces the timeout of BLPOP, so a connection that has gone silent needs its own."""
+
     def add_credit(self, account: str, amount: int) -> None:
         """1. DynamoDB applies a transaction only once for each token, however often the SDK sends it."""
         update = {
@@ -27,7 +30,7 @@ class FixedShop(Shop):
 
     def wait_for_payment(self, order: str) -> str:
         """2. The notification can be lost, so the wait has a timeout, after which the order itself is read."""
-        with suppress(redis.ConnectionError):
+        with suppress(redis.ConnectionError, redis.TimeoutError):
             if popped := self.cache.blpop([f"payment:{order}"], timeout=PAYMENT_WAIT_S):
                 return str(popped[1])
         return str(self.read("orders", order).get("receipt", "pending"))
