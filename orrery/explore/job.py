@@ -1,7 +1,8 @@
 """A job: a cluster, and the processes that run one test at a time against it."""
 
 import time
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 
 from orrery.explore.channel import PluginListener
 from orrery.explore.command_output import failure_of_command, failure_of_hang
@@ -29,7 +30,7 @@ class Job:
         """The socket to which the latest command's pytest connects."""
         self._fork_parent: PytestProcess | None = None
         """The process that has collected the tests, and forks for each run."""
-        self._can_fork = True
+        self.can_fork = True
         """False once pytest has failed to start, or has reported that it cannot fork. Each run then starts pytest."""
 
     def survey(self, on_count: Callable[[int], None]) -> Generator[tuple[Target, Observation | None], None, None]:
@@ -47,21 +48,31 @@ class Job:
             run = self.run_command(launch.command, rule, limit_s, loads_plugin=False, variables=launch.variables)
             assert isinstance(run, Observation)
             return launch.complete(run, rule)
-        if forks and self._can_fork and self._fork_parent is None:
+        with self.pytest_process(target, forks=forks) as process:
+            if process is None:
+                return Observation(status="missing")
+            process.start_tests([target.name], forks=forks and self.can_fork, records_origins=is_baseline)
+            return process.observe(rule, limit_s)
+
+    @contextmanager
+    def pytest_process(self, target: Target, *, forks: bool) -> Iterator[PytestProcess | None]:
+        """Resets the cluster, and provides a process that has collected the test, or None if there is none.
+
+        The caller runs the test once. It must do so in a fork exactly if `forks` and `can_fork` are both true.
+        """
+        if forks and self.can_fork and self._fork_parent is None:
             self._fork_parent = self.start_pytest(self._settings.command)
-            self._can_fork = self._fork_parent is not None and self._fork_parent.can_fork
-        forks = forks and self._can_fork
+            self.can_fork = self._fork_parent is not None and self._fork_parent.can_fork
+        forks = forks and self.can_fork
         if not forks:
             self._close_fork_parent()
         self.cluster.reset()
         process = self._fork_parent if forks else self.start_pytest(target.command)
         try:
-            if process is None or target.name not in process.tests:
-                return Observation(status="missing")
-            if forks:
+            has_test = process is not None and target.name in process.tests
+            if has_test and forks:
                 self.cluster.start_recording("")  # The log shows whether `clean_orrery` needs another reset.
-            process.start_tests([target.name], forks=forks, records_origins=is_baseline)
-            return process.observe(rule, limit_s)
+            yield process if has_test else None
         finally:
             if process is not None and not forks:
                 process.close(waits=True)

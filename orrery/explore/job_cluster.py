@@ -13,6 +13,7 @@ from cluster.pipeline.faults.messages import NewRule
 from cluster.pipeline.faults.rule import Rule
 from cluster.pipeline.log_entry import RECORD_S_MAX, LogEntry
 from orrery.explore.planning import find_matches
+from orrery.explore.state.reading import State, read_state
 from orrery.faults.client import FaultClient
 from orrery.project.controller_process import ControllerProcess
 from orrery.requests.cluster_log import local_nodes
@@ -27,6 +28,12 @@ READ_INTERVAL_S = 0.5
 FAULTED_ENTRY_S_MAX = 1.0
 """Seconds to wait for the log entry of a request whose delay has just been ended."""
 LOG_CHARACTERS_MAX = 2000
+TIMEOUTS_S = 70 * 60
+"""The time between a crash and its recovery. It outlasts a lock of an hour, but not an idempotency key of a day."""
+SHORT_TTLS_S = 390 * 60
+"""The time between a recovery and the comparison. An entry is then 6 h 30 min or 7 h 40 min old, depending on whether
+the recovery has written it. No common TTL is between the two, so the entry's presence does not depend on that.
+"""
 
 _LEASE = Lease("explore", RECORD_S_MAX, "hints,messages")
 
@@ -156,6 +163,25 @@ class JobCluster:
         self._nodes = []
         self._rule_id = ""
         return entries, hits or len(faulted)  # A test that resets the cluster also resets the rule's counts.
+
+    def read_state(self) -> State:
+        """Returns the cluster's data. Its requests get no faults, and are not recorded."""
+        return read_state(self.data_dir)
+
+    def read_lasting_state(self) -> State:
+        """Returns the data that remains after short TTLs have expired. Call it once, at the end of a run."""
+        self.advance_clock(SHORT_TTLS_S)
+        return self.read_state()
+
+    def advance_clock(self, seconds: float) -> None:
+        """Advances the cluster's clock, and returns when what was due has happened."""
+        from orrery.clock.client import advance
+
+        advance(self.data_dir, seconds)
+
+    def let_timeouts_elapse(self) -> None:
+        """Ends the leases, locks and visibility timeouts of a process that has died."""
+        self.advance_clock(TIMEOUTS_S)
 
     def interrupt(self) -> None:
         """Makes the current and all later requests to the controller fail. Any thread may call it."""
