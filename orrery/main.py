@@ -23,6 +23,7 @@ COMMANDS = {
     "users": ("orrery.users.command", "manage users, roles and credentials, and read the audit log"),
     "requests": ("orrery.requests.command", "print the requests that clients send, and why they fail"),
     "fault": ("orrery.faults.command", "make single requests fail: add, list and remove fault rules"),
+    "clock": ("orrery.clock.command", "move a one-process cluster's time forward, so that keys and leases expire"),
     "backup": ("orrery.backup.command", "back up a running cluster; list and verify backups"),
     "recover": ("orrery.maintenance.recover", "rebuild a service from one member after most of its disks are lost"),
     "restore": ("orrery.backup.restore_command", "create a new cluster from a backup"),
@@ -37,7 +38,7 @@ COMMANDS = {
     "completion": ("orrery.cli.completion", "print the completion script for bash, zsh or fish"),
 }
 """Commands whose own module declares their arguments and runs them, with their summaries."""
-OPERATOR_COMMANDS = ("users", "requests", "fault", "backup", "restore", "recover", "chaos", "add", "remove")
+OPERATOR_COMMANDS = ("users", "requests", "fault", "clock", "backup", "restore", "recover", "chaos", "add", "remove")
 """The commands that read or change a cluster's data with its key, regardless of ORRERY_TOKEN."""
 READING_COMMANDS = ("env", "status", "logs")
 """The cluster commands that root runs as itself. It runs the others as the user who owns the cluster."""
@@ -45,7 +46,7 @@ SIGNALING_COMMANDS = ("down", "stop", "kill", "pause", "resume", "reset")
 """The cluster commands that also work if the cluster's owner cannot read root's installation of Orrery."""
 SERVICE_GROUP = "Use the services"
 GROUPS = {
-    "Run a local cluster": ("init", "up", "run", "env", "status", "logs", "requests", "down", "reset"),
+    "Run a local cluster": ("init", "up", "run", "env", "status", "logs", "requests", "clock", "down", "reset"),
     SERVICE_GROUP: (),
     "Inject faults": ("explore", "fault", "kill", "stop", "start", "pause", "resume", "partition", "heal", "chaos"),
     "Operate a cluster": ("restart", "add", "remove", "users", "backup", "restore", "recover", "doctor", "console"),

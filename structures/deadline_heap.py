@@ -55,6 +55,11 @@ class DeadlineHeap(Generic[KeyT]):
             heappop(heap)
         return None
 
+    def has_due(self, now: float) -> bool:
+        """Returns whether a key's deadline is at or before `now`."""
+        deadline = self.next_deadline()
+        return deadline is not None and deadline <= now
+
     def pop_due(self, now: float, limit: int) -> list[KeyT]:
         """Removes and returns up to `limit` keys whose deadline is at or before `now`, earliest first."""
         due: list[KeyT] = []

@@ -13,6 +13,7 @@ from typing import NamedTuple, Protocol
 from cluster.presence.presence import REGISTRY
 from net.http import Handler
 from runtime import Net
+from runtime.clock_offset import ClockOffset
 from runtime.process import StopSignal
 
 WAIT_S_MAX = 3.0
@@ -51,6 +52,9 @@ class StartupCoordinator:
         """The startup status of each service, which the service adds when it begins to start."""
         self.aws_handlers: dict[str, Handler] = {}
         """The handler of each open AWS port, by service. The ports of one process call each other directly."""
+        self.nodes: set[str] = set()
+        """The names of the nodes that have begun to start."""
+        self.clock_offset = ClockOffset(is_adjustable=True)
 
     async def wait_for_dependencies(self, name: str) -> None:
         """Waits for a service's dependencies. A registry client also waits for non-client services to register."""

@@ -6,6 +6,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
+from cluster.clock.config import ClockSection
 from cluster.membership.config import MembershipSection, membership_options
 from cluster.pipeline.config import RequestsSection
 from cluster.pipeline.faults.config import FaultsSection
@@ -39,6 +40,7 @@ class ServiceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     users: UsersSection = UsersSection()
     requests: RequestsSection = RequestsSection()
     faults: FaultsSection = FaultsSection()
+    clock: ClockSection = ClockSection()
     dev: DevSection = DevSection()
 
     cut_links_file: str = ""

@@ -24,6 +24,8 @@ from dataclasses import replace
 from functools import partial
 from typing import ClassVar, Generic, TypeVar
 
+from cluster.clock.messages import OFFSET_FIELD
+from cluster.clock.pages import ClockPages
 from cluster.jobs import spawn_job
 from cluster.membership.config import membership_keys
 from cluster.pipeline.grpc_calls import name_grpc_method
@@ -174,9 +176,8 @@ async def serve(
         await colocation.wait_for_dependencies(kind.name)
     process = Process(kind.name, runtime, config, readiness_checks, kind.permissions, kind.name_grpc_method)
     process.jobs.install()
-    process.colocation = colocation
-    if colocation is not None and colocation.standby is not None:
-        process.presence.before_discovery = colocation.standby.start_all
+    if colocation is not None:
+        process.colocate(colocation)
     service = kind(process, config)
 
     def process_info() -> Info:
@@ -185,6 +186,8 @@ async def serve(
         notices: list[str] = []
         if is_open:
             parts = {**process.presence.info_sections(), **service.info_sections()}
+            if process.clock_offset.offset_s:
+                parts = {**parts, OFFSET_FIELD: process.clock_offset.offset_s}
             notices = [*service.notices(), *process.jobs.notices(), *process.faults.injector.notices()]
         return Info(kind.name, config.node, role, leader, config.endpoints, config.data_dir, notices, parts)
 
@@ -281,8 +284,11 @@ def _create_admin_server(
     )
     admin.add_page(SETTINGS_PATH, partial(serve_settings, config))
     admin.add_page(FILES_PATH, partial(serve_file_settings, config))
-    admin.add_page(LOG_PATH, RequestLogPage(process.request_log, membership_keys(config.membership)), AUTHENTICATED)
+    keys = membership_keys(config.membership)
+    admin.add_page(LOG_PATH, RequestLogPage(process.request_log, keys), AUTHENTICATED)
     process.faults.add_routes(pages)
+    clock = ClockPages(process.clock_offset, runtime.clock, config.clock, keys, accepts_faults=config.faults.enabled)
+    clock.add_routes(pages)
     for path, page in process.admin_pages.items():
         admin.add_page(path, page)
     return admin

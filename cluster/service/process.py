@@ -38,6 +38,7 @@ from net.security.generation import RestoreGeneration
 from net.security.tls import TlsFiles, TlsNet
 from net.tracing import Tracer
 from runtime import Net, Runtime
+from runtime.clock_offset import ClockOffset
 from runtime.wait_for_space import WaitForSpaceDisk
 
 if TYPE_CHECKING:
@@ -72,6 +73,8 @@ class Process:
         counting_net = TrafficCountingNet(runtime.net, self.metrics)
         runtime = replace(runtime, net=counting_net, disk=self.waiting_disk)
         self.runtime = runtime
+        self.clock_offset = ClockOffset(is_adjustable=config.clock.single_process)
+        """The offset of `orrery clock`. Services that share the operating system process have the same one."""
         self.progress = StartProgress(self.metrics, runtime.clock)
         self.jobs = JobMonitor(runtime.clock, runtime.random)
         self.metrics.register(self.jobs)
@@ -154,6 +157,15 @@ class Process:
             random=runtime.random,
             registry=self.metrics,
         )
+
+    def colocate(self, colocation: StartupCoordinator) -> None:
+        """Joins the other services of the operating system process. It must precede the service's construction."""
+        self.colocation = colocation
+        colocation.nodes.add(self.node)
+        if self.clock_offset.is_adjustable:
+            self.clock_offset = colocation.clock_offset
+        if colocation.standby is not None:
+            self.presence.before_discovery = colocation.standby.start_all
 
     def new_pipeline(self, permissions: Mapping[str, Permission] | None = None) -> Pipeline:
         """Returns a pipeline that only enforces permissions, and only in a cluster with users."""

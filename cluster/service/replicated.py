@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 import grpc.aio
 from prometheus_client import Gauge
 
+from cluster.clock.offset_file import persist_offset
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.replica.v1.snapshots_pb2_grpc import add_SnapshotsServicer_to_server
 from cluster.raft.core.types import RecoveryStage, Role
@@ -156,6 +157,7 @@ class ReplicatedService(Service[ConfigT]):
         election_ticks = max(5, settings.election_ms // settings.tick_ms)
         await self.free_space.check()
         await claim_data_directory(runtime.disk, self.identity, self.data_format)
+        await persist_offset(self.process.clock_offset, self.process.disk)
         self.host = await ReplicaHost.open(
             runtime,
             "raft",

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from cluster.deployment.catalog import SERVICES
 from cluster.raft.driver import ReplicaCorrupted
+from orrery.backup.clock import read_clock_offset_s
 from orrery.backup.cluster import SourceCluster
 from orrery.backup.lock import LOCK_FILE, RepositoryLock
 from orrery.backup.manifest import Manifest
@@ -88,7 +89,9 @@ async def create_backup(
             if not groups:
                 raise OperatorError(f"no process that stores the data of {service} responds; nothing was backed up")
             await transaction.finish_service(service, [member.node for member in source.members], groups)
-        manifest = await transaction.commit(secrets, keep)
+        # It is read last, so that no data has a later time.
+        clock_offset_s = read_clock_offset_s(cluster)
+        manifest = await transaction.commit(secrets, keep, clock_offset_s)
         for service, service_record in manifest.services.items():
             earliest_ms = min(group.taken_ms[0] for group in service_record.groups.values())
             await report_backup_time(sources[service], earliest_ms)

@@ -75,6 +75,8 @@ class Manifest(msgspec.Struct, frozen=True):
     """The earlier backups that record no cluster identity but that retention treats as this cluster's."""
     key: WrappedKey | None = None
     """The wrapped (encrypted) master key of an encrypted backup, or None if the backup is not encrypted."""
+    clock_offset_s: float = 0.0
+    """The seconds by which `orrery clock` had advanced the cluster's time at the end of the backup."""
 
     def summary_rows(self) -> list[dict[str, str]]:
         return [

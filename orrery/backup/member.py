@@ -21,6 +21,7 @@ from cluster.service.restore_generation import write_restore_generation
 from net.security.generation import GENERATION_BYTES, RestoreGeneration
 from net.security.handshake import OTHER_GENERATION
 from net.security.tls import TlsFiles, TlsNet
+from orrery.backup.clock import require_no_future_data
 from orrery.backup.manifest import Manifest
 from orrery.backup.repository import Repository
 from orrery.backup.service import service_backup
@@ -71,6 +72,7 @@ async def restore_member(
         with staged_directory(root, handler.restored_entry) as (data, scratch):
             manifest = await repository.find_manifest(name)
             _require_compatible_backup(manifest, service, config)
+            require_no_future_data(manifest, service)
             runtime = real_runtime(str(data))
             generation = None
             members = [RestoredMember(config.node, 0, 0, runtime, data_dir=str(data), settings=_settings(config))]

@@ -8,6 +8,7 @@ from typing import Any
 from cluster.deployment.catalog import SERVICES, config_class, services_with_module
 from cluster.raft.driver import ReplicaCorrupted
 from cluster.service.members import cluster_id, member_id
+from orrery.backup.clock import restore_clock_offset
 from orrery.backup.manifest import Manifest
 from orrery.backup.repository import Repository
 from orrery.backup.secret_files import restore_secrets
@@ -70,6 +71,7 @@ async def restore(
                     members = _members_to_restore(unfinished, state, nodes)
                     async with repository.detect_concurrent_removal(manifest.name):
                         await service_backup(service, is_exact=exact).restore(backup, record.groups, members, disk)
+                    await restore_clock_offset(manifest, service, members)
         show_status("")
     return manifest
 

@@ -14,7 +14,7 @@ from runtime.terminal import print_error
 
 TIMEOUT_S = 5.0
 USERS_KV_PEERS = "users.kv_peers"
-LOCAL_SECTIONS = ("admin", "dev", "discovery", "faults", "membership", "registration", "tls")
+LOCAL_SECTIONS = ("admin", "clock", "dev", "discovery", "faults", "membership", "registration", "tls")
 LOCAL_SUFFIXES = ("_file", "listen", "advertise", ".members", ".member_id", ".added_members", ".cluster_token")
 
 

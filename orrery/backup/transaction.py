@@ -52,7 +52,7 @@ class BackupTransaction:
         index, size = await self.writer.write_index()
         self._services[service] = ServiceBackupRecord(sorted(nodes), dict(groups), index, size)
 
-    async def commit(self, secrets: Mapping[str, bytes], keep: int | None) -> Manifest:
+    async def commit(self, secrets: Mapping[str, bytes], keep: int | None, clock_offset_s: float = 0.0) -> Manifest:
         """Commits the backup, then removes expired backups and unused files. Raises OperatorError, OSError.
 
         A failure after the commit is only a warning: the backup is complete, and the next one repeats the cleanup.
@@ -67,7 +67,7 @@ class BackupTransaction:
                 already_adopted.update(predecessor.adopted)
         without_identity = [predecessor.name for predecessor in predecessors if not predecessor.cluster.identity]
         adopted = [backup for backup in without_identity if backup not in already_adopted]
-        manifest = replace(manifest, adopted=adopted)
+        manifest = replace(manifest, adopted=adopted, clock_offset_s=clock_offset_s)
         await self._repository.commit(manifest, self.lock)
         try:
             if keep:

@@ -15,6 +15,7 @@ import subprocess
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -234,6 +235,15 @@ class Cluster:
         With a `seed`, the same matching requests get the fault in each run.
         """
         return Fault(self._request, rule, probability, seed)
+
+    def advance_clock(self, duration: str | float | timedelta) -> None:
+        """Moves the cluster's time forward, and returns when what was due has expired. See docs/clock.md.
+
+        `duration` is a text such as "15m" or "7d", a number of seconds, or a timedelta. It needs the small profile.
+        """
+        if isinstance(duration, timedelta):
+            duration = duration.total_seconds()
+        self._request("advance_clock", duration=duration)
 
     def heal(self) -> None:
         """Ends partitions and fault rules, resumes paused nodes, starts killed ones, and waits until all are ready."""

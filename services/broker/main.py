@@ -23,6 +23,7 @@ from cluster.service.features import Features
 from cluster.service.members import Member
 from cluster.service.replicated import ReplicatedService
 from cluster.telemetry import Check
+from runtime.clock_offset import Stage
 from runtime.open_files import connection_limit
 from runtime.tasks import TaskScope
 from services.broker.api.acls import AclApi
@@ -139,15 +140,16 @@ class BrokerService(ReplicatedService[BrokerConfig]):
             self._tasks[f"compactor-{number}"] = Compactor(runtime, disk.store, disk.partitions).run
             self._tasks[f"repair-{number}"] = repair.run
         has_joined = bool(self.config.added_member_id)
+        offset = self.process.clock_offset
         node = BrokerNode(
             member=self.identity.member.id,
             catalog=catalog,
             catalog_shard=catalog_shard,
             shards=shards,
             numbers=BrokerIdMap(self.identity, self.config.broker.cluster_token, catalog, has_joined=has_joined),
-            clock=self.retention_clock.skew_corrected,
+            clock=offset.shift(self.retention_clock.skew_corrected),
             random=runtime.random,
-            agreed_clock=self.retention_clock,
+            agreed_clock=offset.shift(self.retention_clock),
             seems_gone=self._is_failed_or_left,
             disk_full_reason=lambda: self.full_disks.reject_reason,
         )
@@ -185,7 +187,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         queue_service = QueueService(node, gate.is_supported, immediate_purge=self.process.dev.immediate_purge)
         TransactionMetrics(self.process.metrics, transactions)
         if self.config.broker.auto_leader_rebalance:
-            balancer = LeadershipBalancer(node.leader_preferences, node.clock, self.full_disks.members)
+            balancer = LeadershipBalancer(node.leader_preferences, self.process.runtime.clock, self.full_disks.members)
             self._jobs["leader balancing"] = balancer.run
         cleaner = Cleaner(node, reconciler.query_incomplete_logs, is_delayed=self.process.dev.delayed_retention)
         self._jobs |= {"log cleaner": cleaner.run, "stall detection": stalls.run}
@@ -195,6 +197,13 @@ class BrokerService(ReplicatedService[BrokerConfig]):
             "queues": queue_service.run,
             "transactions": transactions.run,
         }
+        offset = self.process.clock_offset
+        for stage in (Stage.BEFORE, Stage.EXPIRY):
+            for handler in (transactions.catch_up, groups.catch_up, queue_service.catch_up):
+                offset.on_advance(stage, handler)
+        # An open transaction keeps its records, so the cleaner follows the aborts.
+        offset.on_advance(Stage.BEFORE, cleaner.clean)
+        offset.on_advance(Stage.CONSEQUENCES, cleaner.clean)
         self._add_kafka_ports(node, groups, transactions)
         self._add_grpc_port(node, groups, queue_service)
         if self.config.broker.sqs_listen:

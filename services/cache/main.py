@@ -9,6 +9,7 @@ from cluster.service import Process
 from cluster.service.quorum import QuorumDetector
 from cluster.service.replicated import ReplicatedService
 from cluster.telemetry import Check
+from runtime.clock_offset import Stage
 from runtime.tasks import TaskScope
 from services.cache.cluster_port import ClusterPort
 from services.cache.config import CacheConfig
@@ -55,7 +56,8 @@ class CacheService(ReplicatedService[CacheConfig]):
         self.counts_unsynced = config.cache.acknowledge != "two-synced"
         requests = RedisProtocol(process.pipeline)
         process.pipeline.protocol(PROTOCOL).fault_support = RedisFaultSupport()
-        self._node = Node(process.runtime.clock, process.runtime.random, config.cache.databases, requests)
+        clock = process.clock_offset.shift_wall(process.runtime.clock)
+        self._node = Node(clock, process.runtime.random, config.cache.databases, requests)
         self._node.net = process.net
         process.metrics.register(CacheMetrics(self._node))
         self._node.settings.set_initial("requirepass", config.cache.password.encode())
@@ -137,6 +139,7 @@ class CacheService(ReplicatedService[CacheConfig]):
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
         self.replication.start_tasks(scope)
+        self.process.clock_offset.on_advance(Stage.EXPIRY, self._node.expire_all_due)
 
     def _is_alive(self, node: str) -> bool:
         """Returns False if gossip reports that a member has left or failed.

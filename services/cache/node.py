@@ -268,18 +268,28 @@ class Node(NodeBase):
                 aligned_delay_s(IDLE_EXPIRY_INTERVAL_S), self.run_active_expiry
             )
             return
-        has_more = False
-        if self.is_primary and not self.keyspace.is_expiry_paused and self.busy_script is None:
-            self.keyspace.update_time()
-            began_s = self.clock.monotonic_s()
-            has_more = self.keyspace.expire_due(EXPIRY_BATCH_MAX)
-            self._record_latency_spike("expire-cycle", (self.clock.monotonic_s() - began_s) * 1000)
-            if self._memory is not None:
-                has_more |= self._memory.evict_if_full()
-            self.flush_effects()
+        has_more = self._expire_batch()
         interval_s = EXPIRY_INTERVAL_S if self.is_primary else REPLICA_POLL_INTERVAL_S
         delay_s = 0 if has_more else aligned_delay_s(interval_s)
         self._expiry = asyncio.get_running_loop().call_later(delay_s, self.run_active_expiry)
+
+    async def expire_all_due(self) -> None:
+        """Deletes all expired keys and hash fields now."""
+        while self._expire_batch():  # noqa: ASYNC110 - it lets clients run between two batches
+            await asyncio.sleep(0)
+
+    def _expire_batch(self) -> bool:
+        """Deletes a batch of expired keys, and evicts keys if the memory is full. Returns whether more may be due."""
+        if not self.is_primary or self.keyspace.is_expiry_paused or self.busy_script is not None:
+            return False
+        self.keyspace.update_time()
+        began_s = self.clock.monotonic_s()
+        has_more = self.keyspace.expire_due(EXPIRY_BATCH_MAX)
+        self._record_latency_spike("expire-cycle", (self.clock.monotonic_s() - began_s) * 1000)
+        if self._memory is not None:
+            has_more |= self._memory.evict_if_full()
+        self.flush_effects()
+        return has_more
 
     def stop(self) -> None:
         """Stops the background deletion of expired keys (active expiry)."""

@@ -17,6 +17,7 @@ from cluster.service.features import Features
 from cluster.service.placed import PlacedService
 from net.http import Request, Response
 from net.rpc.factories import RpcOptions
+from runtime.clock_offset import Stage
 from runtime.tasks import TaskScope
 from services.documents.api.admin import AdminApi, BackupApi
 from services.documents.api.dynamodb import LIMITS, DynamoDbApi
@@ -82,8 +83,8 @@ class DocumentsService(PlacedService[DocumentsConfig]):
         self.store = Store(
             catalog,
             shards,
-            self.retention_clock.skew_corrected,
-            self.retention_clock,
+            process.clock_offset.shift_wall(self.retention_clock.skew_corrected),
+            process.clock_offset.shift_wall(self.retention_clock),
             process.runtime.random,
             DocumentMetrics(process.metrics),
             lambda: self.full_disks.reject_reason,
@@ -125,6 +126,7 @@ class DocumentsService(PlacedService[DocumentsConfig]):
         self._api.items = executor(store, batcher, coordinator)
         self._has_started.set()
         leader_tasks = LeaderTasks(store, batcher, coordinator, self.config.documents)
+        self.process.clock_offset.on_advance(Stage.EXPIRY, leader_tasks.catch_up)
         scope.spawn(store.shards.run(), name="shards")
         scope.spawn(store.shards.run_on_leaders(leader_tasks.run), name="shard leaders")
         spawn_job(scope, "table changes", TableExecutor(store).run)

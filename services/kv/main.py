@@ -14,6 +14,7 @@ from cluster.service import Process
 from cluster.service.replicated import TRANSFER_TIMEOUT_S, ReplicatedService
 from cluster.telemetry import Check
 from net.rpc.factories import RpcOptions
+from runtime.clock_offset import Stage
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
 from services.kv.api.http import APIS, EtcdHttpApi, http_limits
@@ -24,6 +25,7 @@ from services.kv.backend.relocation import StateRelocation
 from services.kv.backend.state_log import LoggedState
 from services.kv.config import KvConfig, KvSection
 from services.kv.faults import EtcdFaultSupport
+from services.kv.lease.system_leases import is_application_heartbeat
 from services.kv.member_reconciler import KvMemberReconciler
 from services.kv.metrics import (
     KvMetrics,
@@ -132,6 +134,7 @@ class KvService(ReplicatedService[KvConfig]):
         )
         self._open_client_port(node)
         self._groups = node, system
+        process.clock_offset.on_advance(Stage.EXPIRY, partial(self._shorten_leases, node, system))
         group_tasks = (*node.background_tasks(), *system.background_tasks())
         compact_user_group = partial(self._auto_compact, node, system, is_first_start)
         compact_system_group = partial(system.auto_compact, PeriodicRetention(SYSTEM_HISTORY_S))
@@ -149,6 +152,14 @@ class KvService(ReplicatedService[KvConfig]):
         super().start_tasks(scope)
         for name, task in self._tasks:
             scope.spawn(task(), name=name)
+
+    async def _shorten_leases(self, users: UserKeysRaftGroup, system: SystemGroup) -> None:
+        """Applies an advance of the clock to the leases of applications."""
+        step_s = self.process.clock_offset.step_s
+        colocation = self.process.colocation
+        own_nodes = set() if colocation is None else colocation.nodes
+        await users.lessor.skip_time(step_s, lambda _: True)
+        await system.lessor.skip_time(step_s, partial(is_application_heartbeat, own_nodes=own_nodes))
 
     async def _auto_compact(self, users: UserKeysRaftGroup, system: SystemGroup, is_first_start: bool) -> None:
         """Waits until the registry's records have left the user group, and then auto-compacts it if that is enabled.

@@ -339,9 +339,24 @@ class SessionLocks:
                     entry, lambda: encode_entry(msgspec.structs.replace(record, until_ms=until_ms))
                 )
         if "limit" not in entry.timers:
-            after_s = max(0, until_ms - now_ms) / 1000
-            loop = asyncio.get_running_loop()
-            entry.timers["limit"] = loop.call_later(after_s, self._on_hold_timeout, entry)
+            self._start_hold_timer(entry, until_ms - now_ms)
+
+    def _start_hold_timer(self, entry: SessionEntry, remaining_ms: int) -> None:
+        loop = asyncio.get_running_loop()
+        entry.timers["limit"] = loop.call_later(max(0, remaining_ms) / 1000, self._on_hold_timeout, entry)
+
+    async def catch_up(self) -> None:
+        """Applies an advance of the clock to the maximum hold times."""
+        now_ms = int(self.context.clock.wall_s() * 1000)
+        for entry in list(self._entries.values()):
+            if "limit" not in entry.timers or entry.record is None:
+                continue
+            entry.timers["limit"].cancel()
+            remaining_ms = entry.record.until_ms - now_ms
+            if remaining_ms > 0:
+                self._start_hold_timer(entry, remaining_ms)
+            else:
+                await self._revoke(entry)
 
     def _on_hold_timeout(self, entry: SessionEntry) -> None:
         self.spawn(self._revoke(entry), "hold limit")

@@ -14,6 +14,7 @@ from cluster.telemetry import Check
 from cluster.telemetry.samples import COUNTER, GAUGE, Sample, ScrapeTimeCollector
 from net.rpc.factories import RpcOptions
 from net.rpc.servicers import add_servicer
+from runtime.clock_offset import Stage
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
 from services.lock.config import LockConfig
@@ -62,9 +63,11 @@ class LockService(Service[LockConfig]):
         self._views = views = LockQueueCaches(kv, counters)
         store = EntryStore(kv)
         self._remover = OrphanedHoldRemover(store)
-        context = LockServiceContext(store, views, counters, clock, lock.waiters_max, self._remover.remove_later)
-        inspection = LockAdmin(kv, counters, clock, random)
+        data_clock = process.clock_offset.shift(clock)
+        context = LockServiceContext(store, views, counters, data_clock, lock.waiters_max, self._remover.remove_later)
+        inspection = LockAdmin(kv, counters, data_clock, random)
         self._locks = LockServicer(kv, context, inspection, sessions_max=lock.sessions_max)
+        process.clock_offset.on_advance(Stage.CONSEQUENCES, self._locks.catch_up)
         self._elections = ElectionServicer(kv, views, observers_max=lock.observers_max)
         process.pipeline.protocol("grpc").fault_support = LockFaultSupport()
         port = process.grpc_port(

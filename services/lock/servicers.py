@@ -127,6 +127,10 @@ class LockServicer:
     async def end(self, request: pb.SessionReference, client: "Principal | None") -> pb.Released:
         return await unary.end_session(self._kv, request, client)
 
+    async def catch_up(self) -> None:
+        """Applies an advance of the clock to all sessions."""
+        await asyncio.gather(*(session.catch_up() for session in self._sessions))
+
     async def drain(self, within_s: float) -> None:
         """Asks all clients to move to another process, and closes the streams that remain after `within_s`."""
         self._is_draining = True

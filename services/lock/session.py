@@ -212,6 +212,8 @@ class Session:
         )
         self._in_flight_ids: set[int] = set()
         self._renewed_s = context.clock.monotonic_s()
+        self._expiry_task: asyncio.Task[None] | None = None
+        """The task that waits for the end of the TTL. It is set whenever `_scope` is."""
         self._is_over = False
         """Whether the session was closed, lost or resumed on another stream, so that no more requests are served."""
 
@@ -230,7 +232,7 @@ class Session:
         try:
             async with TaskScope("session") as scope:
                 self._scope = scope
-                scope.spawn(self._expire_after_ttl(), name="time")
+                self._expiry_task = scope.spawn(self._expire_after_ttl(), name="time")
                 async for request in requests:
                     await self.outbox.wait_for_capacity()
                     if self._is_over:
@@ -242,6 +244,16 @@ class Session:
             self._locks.detach()
             self.outbox.close()
             self._context.counters.sessions -= 1
+
+    async def catch_up(self) -> None:
+        """Restarts the timers after an advance of the clock, and revokes the locks that are held for too long."""
+        if self._expiry_task is None or self._scope is None:
+            return
+        if self._expiry_task.cancelling() or self._is_over:  # The session is ending.
+            return
+        self._expiry_task.cancel()
+        self._expiry_task = self._scope.spawn(self._expire_after_ttl(), name="time")
+        await self._locks.catch_up()
 
     def drain(self) -> None:
         """Asks the client to move to another process."""

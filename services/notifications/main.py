@@ -17,6 +17,7 @@ from cluster.service import Process
 from cluster.service.sharded import ShardedService
 from net.http import HttpLimits, Request, Response
 from net.rpc.factories import RpcOptions
+from runtime.clock_offset import Stage, wait_until
 from runtime.tasks import TaskScope
 from services.notifications.api.admin import NotificationsApi
 from services.notifications.api.sns import REQUEST_BYTES_MAX, SnsApi
@@ -63,6 +64,8 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         self._results = Counter("orrery_sns_deliveries", description, ("result",), registry=process.metrics)
         for result in ("delivered", "retried", "dead-lettered", "discarded"):
             self._results.labels(result)
+        self._dispatcher: Dispatcher | None = None
+        """The dispatcher of the current term, or None while this member does not lead."""
 
     async def open(self) -> None:
         await super().open()
@@ -73,7 +76,7 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         (shard,) = self.topics.shards
         self.store = TopicStore(
             shard,
-            self.retention_clock.skew_corrected.wall_s,
+            process.clock_offset.shift_wall(self.retention_clock.skew_corrected).wall_s,
             runtime.random,
             lambda: self.full_disks.reject_reason,
             self.mail.inbox.add_notification,
@@ -101,6 +104,12 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         scope.spawn(self.topics.run_on_leaders(self._dispatch, "dispatcher"), name="dispatcher")
         scope.spawn(self.space_reclaimer.run(self.topics, lambda shard: shard.state.live_bytes()), name="SNS space")
         spawn_job(scope, "SNS memory release", self._release_idle_memory)
+        self.process.clock_offset.on_advance(Stage.FAN_OUT, self._catch_up)
+
+    async def _catch_up(self) -> None:
+        await wait_until(lambda: self._dispatcher is not None)
+        assert self._dispatcher is not None
+        await self._dispatcher.catch_up()
 
     async def _release_idle_memory(self) -> None:
         await release_when_idle(self.topics, lambda: self.store.shard.state.index, log_bytes_max=IDLE_LOG_BYTES_MAX)
@@ -121,4 +130,8 @@ class NotificationsService(ShardedService[NotificationsConfig]):
     async def _dispatch(self, _: Shard[SnsState]) -> None:
         url = self.config.notifications.public_url.rstrip("/")
         repeat_delivery = self._sns.faults.repeat_delivery
-        await Dispatcher(self.store, self._sender, url, self._results, repeat_delivery).run()
+        self._dispatcher = Dispatcher(self.store, self._sender, url, self._results, repeat_delivery)
+        try:
+            await self._dispatcher.run()
+        finally:
+            self._dispatcher = None

@@ -26,6 +26,7 @@ from cluster.service.placed import PlacedService
 from cluster.telemetry import Check
 from net.rpc.bulk import BulkServer
 from net.rpc.response_budget import ResponseBudget
+from runtime.clock_offset import Stage
 from runtime.tasks import TaskScope
 from services.objects.access.root import ensure_root_user
 from services.objects.access.shared_users import SharedUser, SharedUsers
@@ -198,13 +199,16 @@ class ObjectsService(PlacedService[ObjectsConfig]):
     def _start_maintenance(self, replicas: PlacedMetadata, scope: TaskScope) -> None:
         """Starts leader balancing, lifecycle expiration, garbage collection and notifications."""
         scope.spawn(replicas.shards.run(), name="balance")
-        expirer = LifecycleExpirer(replicas, self.retention_clock, replicas.leads, self.config.objects.lifecycle_day_s)
+        offset = self.process.clock_offset
+        clock = offset.shift_wall(self.retention_clock)
+        expirer = LifecycleExpirer(replicas, clock, replicas.leads, self.config.objects.lifecycle_day_s)
         spawn_job(scope, "lifecycle rules", expirer.run)
-        collector = GarbageCollector(replicas, self.data.delete, self.retention_clock, self._blob_ids_being_read)
+        offset.on_advance(Stage.EXPIRY, expirer.scan_buckets)
+        collector = GarbageCollector(replicas, self.data.delete, clock, self._blob_ids_being_read)
         spawn_job(scope, "garbage collection", collector.run)
-        notifier = Notifier(
-            replicas, self._sender, self.process.runtime, self.config.objects.region, self._duplicate_events
-        )
+        runtime = replace(self.process.runtime, clock=offset.shift_wall(self.process.runtime.clock))
+        notifier = Notifier(replicas, self._sender, runtime, self.config.objects.region, self._duplicate_events)
+        offset.on_advance(Stage.CONSEQUENCES, partial(notifier.wait_for_new_events, replicas.shards.shards))
         self.process.metrics.register(notifier)
         scope.spawn(replicas.shards.run_on_leaders(notifier.run), name="notifications")
 
@@ -231,7 +235,11 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         if replicas is None:
             RepairMetrics(self.process.metrics, None, [], scrubbers)
             return
-        repairs = RepairQueue(replicas, self.data, self.drives, self._redundancy, clock, section.repair_bytes_per_s)
+        # Garbage has the time of the metadata. Scans keep real time, or an upload's fragments could look orphaned.
+        data_clock = self.process.clock_offset.shift_wall(clock)
+        repairs = RepairQueue(
+            replicas, self.data, self.drives, self._redundancy, data_clock, section.repair_bytes_per_s
+        )
         self._scanners = [
             RepairScanner(
                 number,
@@ -283,6 +291,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
             runtime.clock,
             runtime.random,
             self.retention_clock,
+            clock_offset=self.process.clock_offset,
             domains=section.domains,
             region=section.region,
             has_random_version_ids=section.random_version_ids,

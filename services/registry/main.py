@@ -3,16 +3,19 @@
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from cluster.clients.kv import KvClient
 from cluster.discovery.kv_peers import KvPeerSource
 from cluster.jobs import spawn_job
+from cluster.pb.etcd.etcdserverpb.rpc_pb2 import RangeRequest
 from cluster.pb.orrery.registry.v1 import registry_pb2
 from cluster.service import Process, Service
 from cluster.service.quorum import ConditionDetector, QuorumDetector
 from cluster.telemetry import Check
 from cluster.telemetry.samples import GAUGE, Sample, ScrapeTimeCollector
 from net.http.address import split_address
+from runtime.clock_offset import Stage
 from runtime.tasks import TaskScope
 from services.registry.api.http import ConsulApi, ConsulSettings, http_limits
 from services.registry.api.registry import RegistryServicer
@@ -29,7 +32,7 @@ from services.registry.metrics import RegistryCounters
 from services.registry.mirror import CatalogueMirror
 from services.registry.permissions import PERMISSIONS
 from services.registry.process_record import ProcessKeepAlive
-from services.registry.records import KeyKind, ProcessRecord
+from services.registry.records import PREFIX, KeyKind, ProcessRecord
 from services.registry.registrar import CatalogueRegistrar
 from services.registry.tombstones import TombstoneCollector
 
@@ -51,7 +54,7 @@ class RegistryService(Service[RegistryConfig]):
         runtime = process.runtime
         net = runtime.net
         random = runtime.random
-        self._clock = runtime.clock
+        self._clock = process.clock_offset.shift_wall(runtime.clock)
         self.drain_s = section.drain_ms / 1000
         address = section.advertise or section.listen
         within_s = section.kv_timeout_ms / 1000
@@ -124,6 +127,16 @@ class RegistryService(Service[RegistryConfig]):
         self._self_registration_task = spawn_job(scope, "self-registration", self._self_registration.run)
         self._checks_task = scope.spawn(checks.run(), name="checks")
         scope.spawn(self._servicer.run(), name="watchers")
+        for stage in (Stage.BEFORE, Stage.CONSEQUENCES):
+            self.process.clock_offset.on_advance(stage, partial(self._catch_up, checks))
+
+    async def _catch_up(self, checks: CheckRunner) -> None:
+        """Updates the checks whose leases or timers have expired. Raises KvError, TimeoutError."""
+        response = await self._kv.range(RangeRequest(key=PREFIX))
+        within_s = self.config.registry.kv_timeout_ms / 1000
+        if not await self._mirror.wait_for_revision(response.header.revision, within_s):
+            raise TimeoutError("the registry has not received kv's changes")
+        await checks.catch_up()
 
     def checks(self) -> list[Check]:
         """Returns the readiness checks. A process is ready once it has loaded the catalogue and stored its own record.
@@ -176,6 +189,7 @@ class RegistryService(Service[RegistryConfig]):
             random=self.process.runtime.random,
             net=self.process.runtime.net,
             options=self.config.checks.options(),
+            offset=self.process.clock_offset,
         )
         ScrapeTimeCollector(
             self.process.metrics,

@@ -6,6 +6,7 @@ result. A new leader delivers all pending runs again, so delivery is at least on
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -21,6 +22,7 @@ from cluster.replica import ReplicaError, ReplicatedState
 from cluster.replica.batching import encoded_size, first_batch
 from net.resilience.retries import Backoff
 from runtime import Randomness
+from runtime.clock_offset import ClockOffset, wait_until_delivered
 from runtime.tasks import TaskScope, wait_for_event
 from services.scheduler.api.eventbridge_shapes import dead_letter_attributes
 from services.scheduler.commands import DueRun, RecordAttempts, StartRuns
@@ -42,6 +44,8 @@ DEAD_LETTER_ATTEMPTS_MAX = 300
 """The number of attempts to reach a dead-letter target, which takes most of a day."""
 MISSING_DEAD_LETTER_ATTEMPTS_MAX = 12
 """The number of attempts if the dead-letter target does not exist, which leaves at least 9 minutes to create it."""
+RUNS_PER_ADVANCE_MAX = 100
+"""The runs of one schedule that an advance of the clock starts as if they were on time. Further ones are missed."""
 BACKOFF = Backoff(base_delay_s=1.0, delay_s_max=300.0)
 
 RepeatDelivery: TypeAlias = Callable[[Schedule, Callable[[], Awaitable[None]]], Awaitable[None]]
@@ -73,6 +77,7 @@ class Dispatcher:
         random: Randomness,
         metrics: SchedulerMetrics,
         repeat_delivery: RepeatDelivery | None = None,
+        offset: ClockOffset | None = None,
     ) -> None:
         """Creates a dispatcher. `now_ms` returns 0 while the time is unknown, so that no run is due."""
         self._replicas = replicas
@@ -82,6 +87,11 @@ class Dispatcher:
         self._random = random
         self._metrics = metrics
         self._repeat_delivery = repeat_delivery
+        self._offset = offset or ClockOffset()
+        self._advance_runs = Counter[str]()
+        """The number of each schedule's runs in the current advance of the clock. Empty at other times."""
+        self._is_starting = False
+        """Whether the schedules of a batch are missing from `SchedulerState.due`, because its proposal is pending."""
         self._slots = WorkerSlots()
         self._results: list[_AttemptResult] = []
         self._start_wakeup = asyncio.Event()
@@ -96,6 +106,20 @@ class Dispatcher:
             scope.spawn(self._start_due_runs(), name="start")
             scope.spawn(self._deliver_pending_runs(scope), name="deliver")
             scope.spawn(self._record_results(), name="record")
+
+    async def catch_up(self) -> None:
+        """Starts the runs that an advance of the clock has made due, and waits for a limited time for their results."""
+        now_ms = self._now_ms()
+        self._wake()
+        try:
+            await wait_until_delivered(lambda: not self._has_work(now_ms))
+        finally:
+            self._advance_runs.clear()
+
+    def _has_work(self, now_ms: int) -> bool:
+        # The first attempt of a run is due at its start, which is later than `now_ms`.
+        has_due = self._state.due.has_due(now_ms) or self._state.attempts.has_due(self._now_ms())
+        return has_due or self._is_starting or bool(self._slots.busy or self._results)
 
     def _wake(self) -> None:
         self._start_wakeup.set()
@@ -123,21 +147,26 @@ class Dispatcher:
             if not names:
                 continue
             next_batch_s = loop.time() + START_PAUSE_S
+            self._is_starting = True
             try:
                 decisions = [self._decide(name, now_ms) for name in names]
                 await self._replicas.propose(StartRuns(decisions, now_ms))
             except ReplicaError:
                 await asyncio.sleep(RETRY_PAUSE_S)
             finally:
+                self._is_starting = False
                 for name in names:
                     state.index_schedule(name)
-            if len(names) < BATCH_RUNS_MAX:
+            if len(names) < BATCH_RUNS_MAX and not self._offset.step_s:
                 await asyncio.sleep(max(0.0, next_batch_s - loop.time()))
 
     def _decide(self, name: str, now_ms: int) -> DueRun:
         cursor = self._state.cursors[name]
         schedule = self._state.schedule(name)
         assert schedule is not None, "every cursor has a schedule"
+        if self._offset.step_s and self._advance_runs[name] < RUNS_PER_ADVANCE_MAX:
+            self._advance_runs[name] += 1
+            now_ms = cursor.due_ms  # An advance is not an outage.
         try:
             starts, next_due_ms = schedule.advance(cursor.due_ms, now_ms)
         except ValueError as error:  # This member's time zone database lacks the zone.
@@ -250,7 +279,7 @@ class Dispatcher:
     async def _record_results(self) -> None:
         while True:
             await self._has_results.wait()
-            if len(self._results) < BATCH_RUNS_MAX:
+            if len(self._results) < BATCH_RUNS_MAX and not self._offset.step_s:
                 await asyncio.sleep(RECORD_PAUSE_S)
             batch = first_batch(self._results, items_max=BATCH_RUNS_MAX, size=lambda result: encoded_size(result.after))
             # A schedule that was deleted and created again can have a run that equals one of the deleted schedule.

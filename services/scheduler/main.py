@@ -14,6 +14,7 @@ from cluster.service.features import Features
 from cluster.service.sharded import ShardedService
 from net.http import HttpLimits
 from net.rpc.factories import RpcOptions
+from runtime.clock_offset import Stage, wait_until
 from runtime.tasks import TaskScope
 from services.scheduler.api.admin import REQUEST_BYTES_MAX, SchedulerApi
 from services.scheduler.api.eventbridge import EventBridgeApi
@@ -62,6 +63,8 @@ class SchedulerService(ShardedService[SchedulerConfig]):
             is_colocated=process.colocation is not None,
         )
         self._metrics = SchedulerMetrics(process.metrics)
+        self._dispatcher: Dispatcher | None = None
+        """The dispatcher of the current term, or None while this member does not lead."""
 
     async def open(self) -> None:
         await super().open()
@@ -71,7 +74,12 @@ class SchedulerService(ShardedService[SchedulerConfig]):
         FEATURES.register_rpc(self.internal_port.server)
         gate = self.create_feature_gate(FEATURES)
         self.store = ScheduleStore(
-            shard, self.retention_clock, runtime.random, lambda: self.full_disks.reject_reason, gate.is_supported
+            shard,
+            self.retention_clock,
+            runtime.random,
+            lambda: self.full_disks.reject_reason,
+            gate.is_supported,
+            self.process.clock_offset,
         )
         access = self.process.users.access if self.process.users is not None else None
         SchedulerApi(self.store, access).register(self._port.server)
@@ -89,6 +97,12 @@ class SchedulerService(ShardedService[SchedulerConfig]):
         super().start_tasks(scope)
         scope.spawn(self.schedules.run_on_leaders(self._sample_clocks, "clock sampling"), name="clock sampling")
         scope.spawn(self.schedules.run_on_leaders(self._dispatch, "dispatcher"), name="dispatcher")
+        self.process.clock_offset.on_advance(Stage.CONSEQUENCES, self._catch_up)
+
+    async def _catch_up(self) -> None:
+        await wait_until(lambda: self._dispatcher is not None)
+        assert self._dispatcher is not None
+        await self._dispatcher.catch_up()
 
     async def close(self) -> None:
         await self._sender.close()
@@ -96,11 +110,12 @@ class SchedulerService(ShardedService[SchedulerConfig]):
 
     def now_ms(self) -> int:
         """Returns the time that a majority of the members' clocks has reached, or 0 if it is unknown."""
-        return int(self.retention_clock.majority_wall_s() * 1000)
+        return int((self.retention_clock.majority_wall_s() + self.process.clock_offset.offset_s) * 1000)
 
     def _overdue_s(self) -> float:
         due_ms = self.store.shard.state.due.next_deadline()
-        return 0.0 if due_ms is None else max(0.0, self.process.runtime.clock.wall_s() - due_ms / 1000)
+        now_s = self.process.runtime.clock.wall_s() + self.process.clock_offset.offset_s
+        return 0.0 if due_ms is None else max(0.0, now_s - due_ms / 1000)
 
     async def _sample_clocks(self, _: Shard[SchedulerState]) -> None:
         while True:
@@ -118,7 +133,11 @@ class SchedulerService(ShardedService[SchedulerConfig]):
                 await asyncio.sleep(RETRY_PAUSE_S)
         random = self.process.runtime.random
         repeat_delivery = self._faults.repeat_delivery
+        offset = self.process.clock_offset
+        dispatcher = Dispatcher(shard, state, self._sender, self.now_ms, random, self._metrics, repeat_delivery, offset)
+        self._dispatcher = dispatcher
         try:
-            await Dispatcher(shard, state, self._sender, self.now_ms, random, self._metrics, repeat_delivery).run()
+            await dispatcher.run()
         finally:
+            self._dispatcher = None
             self._metrics.workers.set(0)

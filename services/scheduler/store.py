@@ -12,6 +12,7 @@ from cluster.replica import CommandRefused, NoLeader, Overloaded
 from cluster.replica.state import ReplicatedState, StateReplica
 from cluster.service.cluster_clocks import RetentionClock
 from runtime import Randomness
+from runtime.clock_offset import ClockOffset
 from services.scheduler.commands import (
     EXPECTED_DUE_TIME,
     EXPECTED_GROUP,
@@ -38,6 +39,7 @@ class ScheduleStore:
         random: Randomness,
         reject_reason: Callable[[], str],
         is_supported: Callable[[str], Awaitable[bool]],
+        offset: ClockOffset | None = None,
     ) -> None:
         """Creates the store. `reject_reason` returns a message while the disks are too full for new schedules, and
         `is_supported` returns whether all members support a feature.
@@ -47,6 +49,7 @@ class ScheduleStore:
         self.replicas: ReplicatedState[SchedulerState] = shard
         self.read = shard.read
         self._clock = clock
+        self._offset = offset or ClockOffset()
         self._random = random
         self._reject_reason = reject_reason
 
@@ -58,7 +61,7 @@ class ScheduleStore:
         now_s = self._clock.majority_wall_s()
         if not now_s:
             raise NoLeader("a majority of the members is not reachable")
-        return int(now_s * 1000)
+        return int((now_s + self._offset.offset_s) * 1000)
 
     def require_free_space(self) -> None:
         if reason := self._reject_reason():

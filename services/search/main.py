@@ -166,6 +166,7 @@ class SearchService(PlacedService[SearchConfig]):
             memory=memory,
             timeout_s=self._timeout_s,
             exact_deletions=self.config.search.exact_deletions,
+            keep_alive_clock=self.process.clock_offset.shift(runtime.clock),
         )
         AdminApi(catalog, reads, feeder).register(self._port.server)
         add_data_routes(self.rest, catalog, documents, self.searches)

@@ -56,6 +56,8 @@ class Cleaner:
         """Time of the first pass, or of the last one that applied every `retention.ms`, by shard number."""
         self._node = node
         self._copying = copying
+        self._pass_lock = asyncio.Lock()
+        """Keeps an advance of the clock from scheduling the same compactions as the periodic pass."""
         self._deleted_since: dict[int, dict[bytes, float]] = {}
         """Time at which a topic with remaining partitions was first found deleted, by shard number and topic ID."""
 
@@ -63,6 +65,11 @@ class Cleaner:
         """Periodically cleans the shards that this broker leads, until cancelled."""
         while True:
             await asyncio.sleep(coalesced_delay_s(CLEAN_INTERVAL_S))
+            await self.clean()
+
+    async def clean(self) -> None:
+        """Cleans the shards that this broker leads once."""
+        async with self._pass_lock:
             for shard in self._node.shards:
                 if shard.is_active_leader:
                     with job_item("log cleaner", f"shard {shard.number}"):

@@ -107,6 +107,15 @@ class GroupCoordinator:
             for owner in self._shards:
                 self._unload_all_groups(owner)
 
+    async def catch_up(self) -> None:
+        """Processes the timeouts of all groups and deletes expired offsets now. Raises ReplicaError."""
+        for owner in self._shards:
+            for live in list(owner.live.values()):
+                await self._process_timeouts(owner, live)
+                if live.storing is not None:
+                    await asyncio.wait([live.storing])
+        await self._expire_offsets()
+
     def now_ms(self) -> int:
         """Returns the monotonic time in milliseconds that group timers use."""
         return int(self._node.clock.monotonic_s() * 1000)
@@ -386,12 +395,15 @@ class GroupCoordinator:
         while True:
             await asyncio.sleep(EXPIRY_INTERVAL_S)
             try:
-                # With an up-to-date catalog, a missing topic must have been deleted.
-                await self._node.catalog_shard.read_barrier()
-                for owner in self._shards:
-                    await self._expire_shard_offsets(owner)
+                await self._expire_offsets()
             except ReplicaError as error:
                 _log.info("could not delete expired offsets", extra={"reason": str(error)})
+
+    async def _expire_offsets(self) -> None:
+        # With an up-to-date catalog, a missing topic must have been deleted.
+        await self._node.catalog_shard.read_barrier()
+        for owner in self._shards:
+            await self._expire_shard_offsets(owner)
 
     async def _expire_shard_offsets(self, owner: _CoordinatorShard) -> None:
         """Deletes the expired offsets of a shard while this broker is its coordinator. Raises ReplicaError."""

@@ -113,6 +113,18 @@ class MessageMover:
             self._candidates.pop(name, None)
             self._set_aside.pop(name, None)
 
+    @property
+    def is_forwarding(self) -> bool:
+        """Whether a queue has dead letters for a queue with free slots, both in shards that this broker leads."""
+        for name in self._candidates:
+            queue = self._led_queue(name)
+            if queue is None or not queue.dead:
+                continue
+            target = self._led_queue(queue.record.policy.dead_letter_queue)
+            if target is not None and _free_slots(target):
+                return True
+        return False
+
     async def run(self) -> None:
         """Starts workers until cancelled."""
         steps = ((self._forward_dead_letters, _has_dead_letters_to_forward), (self._advance_move, _has_running_move))

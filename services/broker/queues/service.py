@@ -18,6 +18,7 @@ from cluster.replica import Leadership, ReplicaError
 from cluster.replica.batching import encoded_size, split_batches
 from cluster.replica.commands import CommandRefused, ResultT
 from cluster.replica.group_commit import KeyedBatcher
+from runtime.clock_offset import wait_until_delivered
 from runtime.tasks import TaskScope, wait_for_event
 from runtime.timers import aligned_delay_s
 from services.broker.node import BrokerNode
@@ -131,6 +132,12 @@ class QueueService:
             spawn_job(scope, "message mover", self._mover.run)
             for maintainer in self._maintainers:
                 spawn_job(scope, "queue maintenance", maintainer.run)
+
+    async def catch_up(self) -> None:
+        """Processes all due timers now, and waits for the dead letters to be forwarded. Raises ReplicaError."""
+        for maintainer in self._maintainers:
+            await maintainer.process_due_timers()
+        await wait_until_delivered(lambda: not self._mover.is_forwarding)
 
     # ---- queues. All methods raise CommandRefused and ReplicaError.
 
@@ -516,6 +523,13 @@ class _QueueMaintainer:
                 _log.info("queue maintenance failed; retrying", extra={"shard": self._shard.number, "why": str(error)})
             if loop.time() - began_s < IDLE_WAIT_S_MIN or self._state.deadlines.next_deadline() is not None:
                 await asyncio.sleep(TICK_INTERVAL_S)
+
+    async def process_due_timers(self) -> None:
+        """Processes the timers that are due now, and makes `run` wait for the next one. Raises ReplicaError."""
+        now_ms = self._node.now_ms()
+        while self._state.deadlines.has_due(now_ms):
+            await self._shard.propose(ProcessQueueTimers(now_ms))
+        self.changed.set()
 
     async def _tick_or_wait(self) -> None:
         """Proposes the processing of due timers, or else waits for the next deadline or queue change."""

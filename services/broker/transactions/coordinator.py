@@ -87,6 +87,14 @@ class TransactionCoordinator:
                         await self._expire_unused_ids()
                 await asyncio.sleep(aligned_delay_s(SWEEP_INTERVAL_S))
 
+    async def catch_up(self) -> None:
+        """Aborts the transactions that have timed out, and deletes unused IDs, without waiting for the next sweep."""
+        self.complete_due_transactions()
+        if self._completion_tasks:
+            await asyncio.wait(self._completion_tasks.values())
+        if any(self.coordinated_transactional_ids()):
+            await self._expire_unused_ids()
+
     async def hold_for_backup(self, for_s: float) -> None:
         """Holds this broker for `for_s` seconds (0 ends the hold), and waits for its decided transactions."""
         await self._node.backup_hold.hold(for_s)

@@ -49,6 +49,8 @@ class LeaderTasks:
         self._batcher = batcher
         self._coordinator = coordinator
         self._settings = settings
+        self._page_pause_s = PAGE_PAUSE_S
+        """It is 0 while a client waits for `catch_up`."""
 
     async def run(self, shard: Shard[ItemShard]) -> None:
         """Runs the tasks of one shard until it is cancelled."""
@@ -58,6 +60,16 @@ class LeaderTasks:
             spawn_job(scope, "cleanup", lambda: _repeat(CLEANUP_INTERVAL_S, lambda: self._delete_old_records(shard)))
             spawn_job(scope, "lock recovery", lambda: self._recover_locks(shard))
             spawn_job(scope, "index delivery", lambda: deliver_index_changes(self._store, shard))
+
+    async def catch_up(self) -> None:
+        """Deletes the expired items and records of all shards now. Raises ReplicaError."""
+        self._page_pause_s = 0.0
+        try:
+            for shard in list(self._store.shards.shards):
+                await self._expire_items(shard)
+                await self._delete_old_records(shard)
+        finally:
+            self._page_pause_s = PAGE_PAUSE_S
 
     async def _recover_locks(self, shard: Shard[ItemShard]) -> None:
         while True:
@@ -75,7 +87,7 @@ class LeaderTasks:
         tables_with_ttl = [table for table in shard.state.tables.values() if table is not None and table.ttl_attribute]
         for table in tables_with_ttl:
             start = records.ITEM + table.id
-            while page := await _read_page(shard, start, records.ITEM + table.id):
+            while page := await self._read_page(shard, start, records.ITEM + table.id):
                 if self._store.deletion_reject_reason():
                     return
                 now_s = self._store.retention_clock.wall_s()
@@ -107,7 +119,7 @@ class LeaderTasks:
     async def _delete_decisions(self, shard: Shard[ItemShard]) -> None:
         start = records.DECISION
         before_ms = self._cutoff_ms(DECISION_RETENTION_S)
-        while page := await _read_page(shard, start, records.DECISION):
+        while page := await self._read_page(shard, start, records.DECISION):
             start = _last_key(page) + b"\0"
             decided = {key: decode_record(value, Decision).transaction for key, value in page}
             expired = {key: transaction for key, transaction in decided.items() if transaction.started_ms < before_ms}
@@ -124,7 +136,7 @@ class LeaderTasks:
     async def _trim_streams(self, shard: Shard[ItemShard]) -> None:
         start = records.CHANGE
         before_ms = self._cutoff_ms(self._settings.stream_retention_s)
-        while page := await _read_page(shard, start, records.CHANGE):
+        while page := await self._read_page(shard, start, records.CHANGE):
             first_key, _ = page[0]
             prefix = first_key[: len(records.CHANGE) + ID_BYTES]  # It is common to the records of one stream.
             last_expired = b""
@@ -140,19 +152,18 @@ class LeaderTasks:
             is_page_expired = last_expired == _last_key(page)
             start = last_expired + b"\0" if is_page_expired else prefix_end(prefix)
 
+    async def _read_page(self, shard: Shard[ItemShard], start: bytes, prefix: bytes) -> Page:
+        """Returns the next records under a prefix. It pauses first, which limits the CPU time of background scans."""
+        await asyncio.sleep(self._page_pause_s)
+        scanned = shard.state.scan(start, max(start, prefix_end(prefix)))
+        return first_batch(scanned, items_max=PAGE_RECORDS_MAX, size=_record_bytes)
+
 
 async def _repeat(interval_s: float, work: Callable[[], Awaitable[None]]) -> None:
     while True:
         await asyncio.sleep(interval_s)
         with suppress(ReplicaError):
             await work()
-
-
-async def _read_page(shard: Shard[ItemShard], start: bytes, prefix: bytes) -> Page:
-    """Returns the next records under a prefix. It pauses first, which limits the CPU time of background scans."""
-    await asyncio.sleep(PAGE_PAUSE_S)
-    scanned = shard.state.scan(start, max(start, prefix_end(prefix)))
-    return first_batch(scanned, items_max=PAGE_RECORDS_MAX, size=_record_bytes)
 
 
 def _record_bytes(record: tuple[bytes, bytes]) -> int:

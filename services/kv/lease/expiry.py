@@ -108,6 +108,16 @@ class LeaseExpiry:
             self._deadlines[lease_id] = deadline + stalled_s
             self._due.set(lease_id, deadline + stalled_s)
 
+    def shorten(self, lease_id: int, seconds: float, now_s: float) -> None:
+        """Takes `seconds` off a lease's time. A checkpoint becomes due, so that a restart does not restore the time."""
+        deadline = self._deadlines[lease_id] - seconds
+        self._set_deadline(lease_id, deadline, now_s)
+        self._checkpoints.set(lease_id, now_s)
+
+    def has_due(self, now_s: float) -> bool:
+        """Returns whether `pop_expired` or `pop_checkpoints` has work."""
+        return self._due.has_due(now_s) or self._checkpoints.has_due(now_s)
+
     def _set_deadline(self, lease_id: int, deadline: float, now_s: float) -> None:
         self._deadlines[lease_id] = deadline
         self._due.set(lease_id, deadline)

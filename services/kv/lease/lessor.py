@@ -20,6 +20,7 @@ from cluster.pb.orrery.kv.v1.command_pb2 import LeaseCheckpoint, LeaseExpire, Le
 from cluster.pb.orrery.kv.v1.lessor_pb2 import LeaseTimeLeftResponse as TimeLeft
 from cluster.replica.interface import Leadership, ReplicaError, Replicated
 from runtime import Clock
+from runtime.clock_offset import wait_until
 from runtime.tasks import wait_for_event
 from runtime.timers import aligned_delay_s
 from services.kv import commands
@@ -209,6 +210,18 @@ class Lessor(ChangeObserver):
         checkpoints = self._expiry.pop_checkpoints(now_s)
         if checkpoints:
             await self._propose_checkpoints(epoch, checkpoints)
+
+    async def skip_time(self, seconds: float, is_affected: Callable[[Lease], bool]) -> None:
+        """Shortens the affected leases, and revokes those that have then expired. Raises ReplicaError."""
+        await wait_until(lambda: self._expiry.is_running)
+        now_s = self._clock.monotonic_s()
+        affected = [lease for lease in self._leases() if is_affected(lease)]
+        for lease in affected:
+            self._expiry.shorten(lease.id, seconds, now_s)
+        while self._expiry.has_due(now_s):
+            await self.tick(now_s)
+        # `run` may have proposed some of the revocations.
+        await wait_until(lambda: not any(self._expiry.is_expired(lease.id, now_s) for lease in affected))
 
     # ---- state machine callbacks
 

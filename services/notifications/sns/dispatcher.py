@@ -17,6 +17,7 @@ from prometheus_client import Counter
 from cluster.delivery import DeliveryFailed, TargetSender
 from cluster.jobs import run_job
 from cluster.replica.batching import BATCH_BYTES_MAX
+from runtime.clock_offset import wait_until_delivered
 from runtime.tasks import TaskScope
 from services.notifications.sns.commands import Attempt, RecordAttempts
 from services.notifications.sns.delivery_policy import DeliveryPolicy
@@ -87,6 +88,13 @@ class Dispatcher:
         finally:
             state.on_change = lambda _: None
             self._store.forget_signatures()
+
+    async def catch_up(self) -> None:
+        """Starts the retries that are due after an advance of the clock, and waits for a limited time for results."""
+        for subscription_id, backlog in self._state.backlogs.items():
+            if backlog.pending:
+                self._wakeups.wake(subscription_id)
+        await wait_until_delivered(lambda: self._wakeups.is_idle and not self._active)
 
     async def _drain(self, subscription_id: str) -> None:
         """Sends one batch at a time, except to an HTTP endpoint, where a slow request must not delay the others.

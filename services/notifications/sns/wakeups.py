@@ -24,6 +24,11 @@ class Wakeups:
         """The earliest requested time of each subscription."""
         self._heap: list[tuple[int, str]] = []
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether `run` has taken all calls of `wake`."""
+        return not self._ready
+
     def wake(self, subscription_id: str) -> None:
         self._ready[subscription_id] = None
         self._is_changed.set()

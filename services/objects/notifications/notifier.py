@@ -14,6 +14,7 @@ from prometheus_client.registry import Collector
 
 from cluster.delivery import DeliveryFailed, TargetSender, TopicTarget
 from cluster.delivery.sender import duplicate_id
+from cluster.delivery.waiting import wait_for_deliveries
 from cluster.jobs import run_job
 from cluster.replica.shards import Shard
 from cluster.telemetry.series import labelled_metric_family
@@ -86,6 +87,20 @@ class Notifier(Collector):
                         scope.spawn(drain(backlog), name=backlog.bucket)
                 await changed.wait()
                 await asyncio.sleep(SCAN_PAUSE_S)
+
+    async def wait_for_new_events(self, shards: Sequence[Shard[ShardState]]) -> None:
+        """Waits for a limited time until the events of the last seconds are delivered. Raises S3Error."""
+
+        async def oldest_times_ms() -> list[int]:
+            times_ms = []
+            for shard in shards:
+                for backlog in await shard.query(ListBacklogs(), fresh=False):
+                    oldest = ReadEvents(bucket=backlog.bucket, backlog_id=backlog.id, limit=1)
+                    _, events = await self._metadata.query(oldest, fresh=False)
+                    times_ms += [event.origin.time_ms for event in events]
+            return times_ms
+
+        await wait_for_deliveries(oldest_times_ms, int(self._runtime.clock.wall_s() * 1000))
 
     async def _drain(self, backlog: Backlog) -> None:
         """Delivers a backlog in passes from its oldest to its newest event. Returns when the backlog is empty.

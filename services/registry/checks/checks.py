@@ -20,6 +20,7 @@ from cluster.membership.core import EventKind as MemberChange
 from cluster.membership.driver import MemberView
 from cluster.presence.identity import PEER, is_orrery_process
 from runtime import Clock, Net, Randomness
+from runtime.clock_offset import ClockOffset, wait_until
 from runtime.tasks import TaskScope, wait_for_event
 from runtime.timers import aligned_delay_s
 from services.registry import domain, interface
@@ -76,14 +77,16 @@ class CheckRunner:
         net: Net,
         options: CheckOptions | None = None,
         ask: ProbeFunction | None = None,
+        offset: ClockOffset | None = None,
     ) -> None:
         """Creates the runner. `name` is this process's name in `CatalogClient.processes`. `members` is None without
-        gossip. `ask` overrides the probe function.
+        gossip. `ask` overrides the probe function. `offset` moves all timers except those of the probes.
         """
         self._catalogue = catalogue
         self._registrar = registrar
         self._members = members
         self._clock = clock
+        self._offset = offset or ClockOffset()
         self._random = random
         options = options or CheckOptions()
         self._options = options
@@ -158,6 +161,17 @@ class CheckRunner:
             if self._probes is not None:
                 await self._probes.close()
 
+    async def catch_up(self) -> None:
+        """Evaluates the checks that have changed or are due, and waits until their states are written."""
+        is_settled = False
+        while not is_settled:
+            now_s = self._now_s()
+            self._tick(now_s)
+            await self._reconcile_changed()
+            await wait_until(lambda: self._outbox.is_idle)
+            has_due = self._reconcile_deadlines.has_due(now_s) or self._deregistration_deadlines.has_due(now_s)
+            is_settled = not has_due and not self._changed
+
     def _on_changes(self, changes: Sequence[interface.CatalogueChange]) -> None:
         for kind, node, check_id, _, _ in changes:
             if kind is interface.CatalogueChangeKind.CHECK or kind is interface.CatalogueChangeKind.BEAT:
@@ -182,7 +196,7 @@ class CheckRunner:
         swept_s = loop.time()
         while True:
             if self._catalogue.is_ready:
-                self._tick(loop.time())
+                self._tick(self._now_s())
                 if loop.time() - swept_s >= self._options.sweep_s or self._all_changed:
                     swept_s = loop.time()
                     self._all_changed = False
@@ -492,7 +506,7 @@ class CheckRunner:
         return WriteOutcome.DONE
 
     def _now_s(self) -> float:
-        return asyncio.get_running_loop().time()
+        return asyncio.get_running_loop().time() + self._offset.offset_s
 
     def _now_ms(self) -> int:
         return int(self._clock.wall_s() * 1000)

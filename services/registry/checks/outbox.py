@@ -47,6 +47,11 @@ class CheckOutbox:
     def __len__(self) -> int:
         return len(self._waiting) + len(self._requeued_during_write)
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no write is queued or in progress."""
+        return not self._waiting and not self._under_way
+
     def enqueue(self, key: str) -> None:
         if key in self._under_way:
             self._requeued_during_write[key] = None

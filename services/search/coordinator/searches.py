@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from cluster.pipeline.faults.rule import PARTIAL, STALE
-from runtime import Runtime
+from runtime import Clock, Runtime
 from runtime.real.interrupts import run_interruptibly
 from services.search.catalog.model import Catalog, Target
 from services.search.catalog.store import CatalogStore, same_index
@@ -64,6 +64,7 @@ class Searches:
         memory: NodeMemory,
         timeout_s: float,
         exact_deletions: bool,
+        keep_alive_clock: Clock,
     ) -> None:
         self._clock = runtime.clock
         self._indexes = indexes
@@ -83,7 +84,7 @@ class Searches:
         self.exact_deletions = exact_deletions
         self.rounds = local.rounds
         self.remote = RemoteShards(holders)
-        now_s = runtime.clock.monotonic_s
+        now_s = keep_alive_clock.monotonic_s
         self.scrolls = Scrolls(peers, now_s, timeout_s, memory, next_page=self.next_page, release=self.remote.release)
         self.points = Points(peers, now_s, timeout_s, memory, release=self.remote.release)
         self.tasks = Tasks(runtime, peers)

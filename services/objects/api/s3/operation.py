@@ -14,6 +14,7 @@ from cluster.delivery import Target, TargetSender
 from cluster.service.web_guard import WebGuard
 from net.s3.signature import ChunkSignatureVerifier
 from runtime import Clock, Randomness
+from runtime.clock_offset import ClockOffset
 from services.objects.access.authorization import (
     BUCKET_ACL_ACTIONS,
     applicable_policies,
@@ -64,6 +65,7 @@ class ObjectStore(NamedTuple):
     metadata: Metadata
     data: BlobStore
     clock: Clock
+    """The real clock, which signatures and policies use."""
     random: Randomness
     agreed_clock: Clock
     """The clock that determines when object locks expire."""
@@ -97,13 +99,15 @@ class ObjectStore(NamedTuple):
     follows_minio: bool = False
     """Whether `objects.dialect` is minio."""
     duplicate_events: DuplicateEvents = DuplicateEvents()
+    clock_offset: ClockOffset = ClockOffset()
 
     def now_ms(self) -> int:
-        return int(self.clock.wall_s() * 1000)
+        """Returns the time for the timestamps of data, in Unix milliseconds."""
+        return int((self.clock.wall_s() + self.clock_offset.offset_s) * 1000)
 
     def retention_now_ms(self) -> int:
         """Returns the members' agreed time for retention checks in Unix milliseconds, or 0 without agreement."""
-        return int(self.agreed_clock.wall_s() * 1000)
+        return int((self.agreed_clock.wall_s() + self.clock_offset.offset_s) * 1000)
 
 
 class S3Request(AwsRequest):

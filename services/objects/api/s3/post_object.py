@@ -66,9 +66,10 @@ async def _decode_form(call: S3Request) -> tuple[dict[str, str], _FormFile]:
     policy = None
     if "policy" in fields:
         call.set_requester(await _authenticate_form(call, fields))
-        call.context = form_signature_context(fields, call.store.now_ms())
+        real_now_ms = int(call.store.clock.wall_s() * 1000)
+        call.context = form_signature_context(fields, real_now_ms)
         policy = PostPolicy(fields["policy"])
-        policy.check(fields, call.bucket, call.store.now_ms())
+        policy.check(fields, call.bucket, real_now_ms)
     client_headers = {name: call.headers[name] for name in _CLIENT_HEADERS if name in call.headers}
     call.headers = {"host": ""} | _headers_from_fields(fields) | client_headers
     return fields, _FormFile(form, policy)

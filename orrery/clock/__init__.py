@@ -1,0 +1,1 @@
+"""`orrery clock`: moves the time of a one-process cluster forward."""

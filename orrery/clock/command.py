@@ -1,0 +1,56 @@
+"""`orrery clock`: prints and advances the time of a cluster's data. See docs/clock.md."""
+
+import argparse
+from datetime import UTC, datetime
+
+import msgspec
+
+from cluster.clock.messages import DAY_S
+from orrery.cli.commands import confirm
+from orrery.clock import client
+from plugin.arguments import add_data_dir
+from plugin.local.state import ClusterDirectory
+from runtime.durations import format_duration
+
+
+def add_arguments(command: argparse.ArgumentParser) -> None:
+    """Declares the subcommands of `orrery clock`."""
+    command.epilog = "Example: orrery clock advance 15m"
+    actions = command.add_subparsers(dest="action", metavar="ACTION", required=True)
+    advance = actions.add_parser(
+        "advance",
+        help="move the clock forward, and expire what is then due",
+        description="Move the clock forward, and expire what is then due. It cannot be moved back.",
+    )
+    advance.add_argument("duration", metavar="DURATION", help="such as 90s, 15m, 1h30m or 7d")
+    advance.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    show = actions.add_parser("show", help="print the cluster's time", description="Print the cluster's time.")
+    for action in (advance, show):
+        action.add_argument("--json", dest="as_json", action="store_true", help="print JSON")
+        add_data_dir(action, "the cluster's directory")
+
+
+def run(action: str, data_dir: str, as_json: bool, duration: str = "", yes: bool = False) -> int:
+    """Runs `orrery clock ACTION`. Raises OperatorError."""
+    if action == "advance":
+        seconds = client.parse_seconds(duration)
+        directory = ClusterDirectory(data_dir)
+        state = client.require_adjustable_cluster(directory)
+        warning = f"This expires the data in {directory.root} that is due within {duration}. The clock cannot go back."
+        if not confirm(warning, yes=yes or state.is_temporary):
+            return 1
+        client.advance(data_dir, seconds)
+    reading = client.read(data_dir)
+    if as_json:
+        print(msgspec.json.encode(reading).decode())
+        return 0
+    now = datetime.fromtimestamp(reading.now, UTC)
+    print(f"The cluster's time is {now:%Y-%m-%d %H:%M:%S} UTC, {_format_offset(reading.offset_s)} ahead of real time.")
+    return 0
+
+
+def _format_offset(offset_s: float) -> str:
+    days, rest_ms = divmod(round(offset_s * 1000), DAY_S * 1000)
+    if not days:
+        return format_duration(rest_ms)
+    return f"{days}d{format_duration(rest_ms)}" if rest_ms else f"{days}d"

@@ -1,0 +1,125 @@
+"""The time by which `orrery clock advance` has moved a process's data ahead of the host's clocks.
+
+`Runtime.clock` and the event loop always keep real time. A service opts in where its clients' data expires:
+
+    clock = offset.shift_wall(runtime.clock)              # stamps the data, and decides what has expired
+    offset.on_advance(Stage.EXPIRY, self.catch_up)        # does the work that would wait for a timer
+
+Decision: docs/decisions/0210-clock-offset.md.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from runtime.runtime import Clock
+
+POLL_S = 0.001
+DELIVERY_WAIT_S_MAX = 5.0
+"""The longest wait for a delivery. Its target may be full, or may be the program that waits for the advance."""
+
+Handler = Callable[[], Awaitable[None]]
+Store = Callable[[float], Awaitable[None]]
+
+
+class Stage(Enum):
+    """The steps of an advance, in order. The handlers of one stage run concurrently."""
+
+    BEFORE = auto()
+    """Starts the timeouts of recent requests, before the clock moves."""
+    EXPIRY = auto()
+    """Expires the service's own data."""
+    CONSEQUENCES = auto()
+    """Acts on the leases that have expired in kv, and sends what is due to queues and topics."""
+    FAN_OUT = auto()
+    """Delivers the messages of topics to their subscriptions."""
+
+
+@dataclass(frozen=True, slots=True)
+class _ShiftedClock:
+    wall_s: Callable[[], float]
+    monotonic_s: Callable[[], float]
+
+
+class ClockOffset:
+    """The offset that all services of one operating system process share."""
+
+    def __init__(self, *, is_adjustable: bool = False) -> None:
+        self.is_adjustable = is_adjustable
+        """If false, the offset is always 0, and a shifted clock is the original one."""
+        self.offset_s = 0.0
+        """Never decreases, and is stored before it takes effect."""
+        self.step_s = 0.0
+        """The size of the advance whose work is in progress, or 0."""
+        self._handlers: dict[Stage, list[Handler]] = {stage: [] for stage in Stage}
+        self._stores: list[Store] = []
+        self._lock = asyncio.Lock()
+
+    def shift(self, clock: Clock) -> Clock:
+        """Returns a clock whose two readings include the offset."""
+        return self.shift_monotonic(self.shift_wall(clock))
+
+    def shift_wall(self, clock: Clock) -> Clock:
+        """Returns a clock whose wall time includes the offset. Durations remain real."""
+        if not self.is_adjustable:
+            return clock
+        return _ShiftedClock(self._add_offset(clock.wall_s), clock.monotonic_s)
+
+    def shift_monotonic(self, clock: Clock) -> Clock:
+        """Returns a clock whose durations include each advance. Its wall time remains real."""
+        if not self.is_adjustable:
+            return clock
+        return _ShiftedClock(clock.wall_s, self._add_offset(clock.monotonic_s))
+
+    def _add_offset(self, read_s: Callable[[], float]) -> Callable[[], float]:
+        return lambda: read_s() + self.offset_s
+
+    def on_advance(self, stage: Stage, handler: Handler) -> None:
+        """Adds a handler, which must return only when the work that is due has been done."""
+        self._handlers[stage].append(handler)
+
+    async def add_store(self, stored_s: float, store: Store) -> None:
+        """Adds a durable copy of the offset, which now has `stored_s`. All copies get the largest value."""
+        async with self._lock:
+            if stored_s > self.offset_s:
+                await self._set(stored_s)
+            elif stored_s < self.offset_s:
+                await store(self.offset_s)
+            self._stores.append(store)
+
+    async def advance(self, seconds: float) -> None:
+        """Moves the clock forward, and runs the handlers. Raises the errors of the stores and of the handlers."""
+        assert self.is_adjustable
+        assert seconds >= 0
+        async with self._lock:
+            await self._run(Stage.BEFORE)
+            await self._set(self.offset_s + seconds)
+            self.step_s = seconds
+            try:
+                await self._run(Stage.EXPIRY)
+                await self._run(Stage.CONSEQUENCES)
+                await self._run(Stage.FAN_OUT)
+            finally:
+                self.step_s = 0.0
+
+    async def _set(self, offset_s: float) -> None:
+        await asyncio.gather(*(store(offset_s) for store in self._stores))
+        self.offset_s = offset_s
+
+    async def _run(self, stage: Stage) -> None:
+        await asyncio.gather(*(handler() for handler in self._handlers[stage]))
+
+
+async def wait_until(condition: Callable[[], bool]) -> None:
+    """Waits in a handler until the service's own tasks have done the work."""
+    while not condition():  # noqa: ASYNC110 - the tasks have no events for it, and an advance is rare
+        await asyncio.sleep(POLL_S)
+
+
+async def wait_until_delivered(condition: Callable[[], bool]) -> None:
+    """Waits like `wait_until`, but at most for DELIVERY_WAIT_S_MAX."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(DELIVERY_WAIT_S_MAX):
+            await wait_until(condition)
