@@ -48,6 +48,16 @@ def add_cluster_arguments(command: argparse.ArgumentParser) -> None:
     )
 
 
+def add_http_argument(command: argparse.ArgumentParser) -> None:
+    """Declares the cluster option that only `orrery run` and `orrery explore` have."""
+    command.add_argument(
+        "--http",
+        action="store_true",
+        help="send the command's plain HTTP requests for servers on loopback through the gateway, which logs them and"
+        " injects faults",
+    )
+
+
 def _parse_port_base(text: str) -> int | str:
     if text == "auto":
         return text

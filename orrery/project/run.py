@@ -17,7 +17,7 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
-from orrery.cli.cluster_arguments import add_cluster_arguments
+from orrery.cli.cluster_arguments import add_cluster_arguments, add_http_argument
 from orrery.cli.command_parser import keep_abbreviations
 from orrery.project.controller_process import ControllerProcess
 from orrery.project.terraform import terraform_variables
@@ -42,6 +42,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     command.usage = "orrery run [OPTION ...] -- COMMAND [ARGUMENT ...]"
     command.epilog = "Options default to those in orrery.toml, and the profile to small."
     add_cluster_arguments(command)
+    add_http_argument(command)
     command.add_argument(
         "--fault",
         metavar="RULE",

@@ -26,6 +26,7 @@ from orrery.chaos import faults
 from orrery.cli.node_selection import find_leader
 from orrery.cli.up import REGISTERED_S_MAX, wait_until_registered
 from orrery.monitoring import status
+from orrery.project import http_option
 from orrery.project.aws_files import aws_isolation
 from orrery.project.binding import find_project, project_of_cluster, record_new_cluster
 from orrery.project.environment import application_variables, command_environment, omitted_variables
@@ -71,6 +72,7 @@ class Controller:
         self._parent = os.getppid()
         self._is_terminated = False
         self._project: Project | None = None
+        self._proxies_http = False
         self._standbys: Standbys | None = None
         """None until the first reset."""
         self._sessions = [os.getsid(0)]
@@ -122,6 +124,7 @@ class Controller:
         host: str | None = None,
         insecure: bool = False,
         has_command: bool = False,
+        http: bool = False,
     ) -> str:
         """Creates the test cluster's data directory, reserves its ports, and returns the directory's path.
 
@@ -130,6 +133,9 @@ class Controller:
         """
         host = host or layout.HOST
         require_safe_host(host, insecure=insecure, secure=bool(secure))
+        if http:
+            http_option.require_plain_loopback(host, secure=bool(secure))
+        self._proxies_http = http
         self._project = None if project_dir is None else find_project(Path(project_dir))
         options = combine_options(
             self._project,
@@ -161,8 +167,11 @@ class Controller:
         if has_command and command_processes.is_supported():
             self._directory.processes_dir.mkdir(mode=0o700)
         self._supervisor = Supervisor(self._directory, timeout_s)
+        wanted = options.services
+        if http:
+            wanted = [*(wanted or default_services()), http_option.GATEWAY]
         state = self._supervisor.prepare_state(
-            options.services,
+            wanted,
             host,
             port_base,
             profile,
@@ -182,6 +191,8 @@ class Controller:
         if port_base is None:
             reservation = reserve_ports(host, layout.required_port_count(state), avoided)
             state.port_base = self._cleanup.enter_context(reservation)
+        if http:
+            http_option.enable_loopback_proxy(state)
         self._initial = state
         self._cleanup.callback(self._kill_all)
         self._cleanup.callback(self._end_commands)
@@ -238,9 +249,12 @@ class Controller:
         self._sessions.append(os.getsid(self._parent))
         self._command_start_wall_s = time.time()
         (self._directory.root / RUN_MARKER).touch()
-        return command_environment(
+        environment = command_environment(
             self._directory, self._initial, self._project, self._directory.root, has_profiles=True
         )
+        if self._proxies_http:
+            environment |= http_option.hook_variables(self._initial, environment)
+        return environment
 
     def watch_command(self, pid: int) -> None:
         """Records a process that must not outlive the cluster. Fault rules may kill it and its descendants."""

@@ -72,6 +72,8 @@ class RouteChain:
         self.retries = route.retries
         self.upstream_names: Sequence[str] = [name for setting, name in route.upstreams() if setting != "mirror"]
         """The upstreams that can respond to the route's requests."""
+        self.is_for_cluster_port = False
+        """Whether a client has named a port of one of Orrery's own services in an absolute URL."""
         self.timeout_s = route.timeout_ms / 1000
         self.latency = Distribution(BUCKETS_S)
 

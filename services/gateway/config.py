@@ -73,12 +73,22 @@ class GatewaySection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     drain_ms: Annotated[int, Meta(ge=0, le=9000)] = 5000
     """Milliseconds that in-flight requests have to finish at shutdown."""
+    loopback_proxy: bool = False
+    """Whether clients on this machine can use the gateway as a forward proxy for servers on loopback addresses. Only
+    the option `--http` of `orrery run` and `orrery explore` should set it.
+    """
+    cluster_ports: tuple[int, ...] = ()
+    """The ports of Orrery's own services, whose requests `loopback_proxy` neither logs nor gives faults."""
 
     def __post_init__(self) -> None:
         for address in (self.listen, *self.kv_peers):
             split_address(address)
         for network in self.trusted_proxies:
             ip_network(network)
+        host, _ = split_address(self.listen)
+        is_for_this_machine = is_loopback(host) and not self.trusted_proxies
+        if self.loopback_proxy and not is_for_this_machine:
+            raise ValueError("loopback_proxy needs a loopback address in listen, and no trusted_proxies")
 
     def limits(self) -> HttpLimits:
         return HttpLimits(

@@ -26,6 +26,7 @@ from services.gateway.faults.services import ServiceFaults
 from services.gateway.limits.quota_exchange import KV_S_MAX, QuotaExchange
 from services.gateway.limits.rates import LimiterRegistry
 from services.gateway.metrics import GatewayMetrics
+from services.gateway.proxy.loopback import LoopbackProxy
 from services.gateway.proxy.request_ids import RequestIds
 from services.gateway.proxy.request_spans import RequestSampler
 from services.gateway.proxy.server import Proxy
@@ -59,7 +60,8 @@ class GatewayService(Service[GatewayConfig]):
         tls = None
         if process.tls:
             tls = process.tls.server_context(certificates_required=certificates_required, first="h2")
-        self._proxy = Proxy(
+        proxy_class = LoopbackProxy if section.loopback_proxy else Proxy
+        self._proxy = proxy_class(
             process.net,
             process.runtime.clock,
             section.listen,
@@ -70,6 +72,9 @@ class GatewayService(Service[GatewayConfig]):
             tls=tls,
             pipeline=process.pipeline,
         )
+        if isinstance(self._proxy, LoopbackProxy):
+            self._proxy.runtime = process.runtime
+            self._proxy.cluster_ports = section.cluster_ports
         self._proxy.other_ports = [address.port for address in config.shared_addresses]
         if section.access_log:
             append = partial(append_bytes, section.access_log)

@@ -12,6 +12,7 @@ DELAYED_BYTES_MAX = 4 << 20
 """The maximum size of a request body that `delay` buffers."""
 _ERROR_CODES: dict[FaultKind, Sequence[str]] = {ERROR: ("503", "502", "504", "429"), ERROR_AFTER: ("504", "502")}
 _NOT_IDEMPOTENT = ("POST", "PATCH")
+_IDEMPOTENCY_HEADERS = frozenset({b"idempotency-key", b"x-idempotency-key"})
 
 
 class ProxiedRequest(ClientRequest):
@@ -49,4 +50,6 @@ class GatewayFaultSupport(FaultSupport):
         return super().is_worth_exploring(request, kind)
 
     def is_idempotent(self, request: ClientRequest) -> bool:
-        return request.operation.name not in _NOT_IDEMPOTENT
+        if request.operation.name not in _NOT_IDEMPOTENT:
+            return True
+        return isinstance(request, ProxiedRequest) and request.exchange.head.has_any(_IDEMPOTENCY_HEADERS)

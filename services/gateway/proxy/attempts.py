@@ -13,6 +13,7 @@ from collections.abc import Coroutine
 from net.resilience import Backoff, EndpointHealth, RetryBudget
 from runtime import Net, Randomness
 from services.gateway.faults.services import ServiceFaults
+from services.gateway.proxy.error_codes import upstream_error_code
 from services.gateway.proxy.exchange import Exchange, GatewayResponse
 from services.gateway.proxy.fast_path import FastHeadParser
 from services.gateway.proxy.heads import ResponseHead, response_head_cache
@@ -76,7 +77,7 @@ class UpstreamAttempts:
         self.failures[reason] += 1
         if exchange.spans is not None:
             exchange.spans.end_attempt(exchange, error=reason)
-        code = f"UPSTREAM_{reason.upper().replace(' ', '_')}"
+        code = upstream_error_code(reason)
         exchange.respond(GatewayResponse(status, f"upstream {self.name}: {text}", code=code))
 
     def record_failure(self, server: Server) -> None:

@@ -170,6 +170,8 @@ class GatewayRequests:
 
     def _is_for_cluster_service(self, exchange: Exchange) -> bool:
         """Returns whether all upstreams that can respond to a routed request are Orrery's own services."""
+        if exchange.chain.is_for_cluster_port:
+            return True
         upstreams = self._routing().upstreams
         names = exchange.chain.upstream_names
         return bool(names) and all(name in upstreams and upstreams[name].spec.cluster_service for name in names)

@@ -30,3 +30,8 @@ _BY_STATUS = {
 def default_error_code(status: int) -> str:
     """Returns the code of an error response that has no more specific one."""
     return _BY_STATUS.get(status) or ("BAD_REQUEST" if status < 500 else "UNAVAILABLE")
+
+
+def upstream_error_code(reason: str) -> str:
+    """Returns the code of a request that has failed for one of the reasons in `Upstream.failures`."""
+    return f"UPSTREAM_{reason.upper().replace(' ', '_')}"

@@ -78,6 +78,7 @@ class MatchedRoute(Protocol):
 
     path: str
     upstream_names: Sequence[str]
+    is_for_cluster_port: bool
     speaks_json: bool
     timeout_s: float
     retries: RetryOptions
