@@ -12,6 +12,7 @@ import msgspec
 from cluster.pipeline.faults.messages import NewRule
 from cluster.pipeline.faults.rule import Rule
 from cluster.pipeline.log_entry import RECORD_S_MAX, LogEntry
+from orrery.clock.client import advance
 from orrery.explore.planning import find_matches
 from orrery.explore.state.reading import State, read_state
 from orrery.faults.client import FaultClient
@@ -56,6 +57,8 @@ class JobCluster:
         self._record_from_wall_s = 0.0
         """The time before which requests are ignored. It is infinite while all requests are ignored."""
         self._last_read_s = 0.0
+        self.advance_at_hit_s = 0.0
+        """The time by which `poll` advances the clock when the rule has a hit. It is 0 after that advance."""
 
     @property
     def data_dir(self) -> str:
@@ -130,6 +133,8 @@ class JobCluster:
         """Reads the logs from time to time, so that the nodes overwrite no entries."""
         if time.monotonic() - self._last_read_s > READ_INTERVAL_S:
             self._read()
+        if self.advance_at_hit_s and self._rule_id:
+            self._advance_after_hit()
 
     def read_log(self, *, ignores_requests: bool) -> None:
         """Reads the logs before nodes exit, and makes new nodes record.
@@ -175,8 +180,6 @@ class JobCluster:
 
     def advance_clock(self, seconds: float) -> None:
         """Advances the cluster's clock, and returns when what was due has happened."""
-        from orrery.clock.client import advance
-
         advance(self.data_dir, seconds)
 
     def let_timeouts_elapse(self) -> None:
@@ -190,6 +193,13 @@ class JobCluster:
     def close(self) -> None:
         self._controller.close()
         self._log.close()
+
+    def _advance_after_hit(self) -> None:
+        with suppress(OperatorError):  # The run continues in real time.
+            statuses = FaultClient(self._nodes).read().rules
+            if any(status.id == self._rule_id and status.hits for status in statuses):
+                self.advance_clock(self.advance_at_hit_s)
+                self.advance_at_hit_s = 0.0
 
     def _find_faulted(self, entries: Sequence[LogEntry]) -> set[int]:
         """Returns the positions of the requests that got the rule's fault."""
