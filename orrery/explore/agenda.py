@@ -1,14 +1,14 @@
 """The state of an exploration: what has been learned about each test, and what to run next. It does no I/O."""
 
-from collections.abc import Collection
 from typing import NamedTuple
 
+from orrery.explore.methods import list_omissions, plan_trials
 from orrery.explore.observation import Observation, Target
-from orrery.explore.planning import plan
 from orrery.explore.reruns import Baseline
 from orrery.explore.results import Exploration, Rerun
 from orrery.explore.schedule import Schedule
-from orrery.explore.trial import Trial
+from orrery.explore.settings import Settings
+from orrery.explore.trial import Stage, Trial
 
 FLAKY_SUITE_CONFIRMATIONS = 3
 """The number of times that a failure must repeat after a flaky rerun has shown that the suite can fail by chance."""
@@ -18,13 +18,15 @@ HANGS = "it hangs without faults"
 SKIPPED = "it is skipped, or expected to fail"
 NO_REQUESTS = "it sends no requests to the cluster"
 NOT_SELECTED = "it sends no requests to the cluster, or --test-command does not select it"
-NO_REQUESTS_ALONE = "it sends requests only in the first run; the runner may have cached its result"
+NO_REQUESTS_ALONE = "it sends no requests when it runs alone"
 NO_FAULTS = "none of its requests can get the selected faults"
 NEEDS_OTHERS = "it passed in the suite, but not alone on a new cluster; it needs other tests, or is flaky"
-MISSING = "another process of pytest did not collect it; its name may be random"
+MISSING = "another process of the runner did not collect it; its name may be random"
 _SKIP_REASONS = {"failed": FAILS, "hang": HANGS, "skipped": SKIPPED, "missing": MISSING}
 """The reason to skip a test, by the status of its run in the suite."""
 _BASELINE_SKIP_REASONS = {"missing": MISSING, "skipped": SKIPPED}
+_OBSTACLES = (NO_REQUESTS_ALONE, NEEDS_OTHERS, MISSING)
+"""The reasons to skip a passing test that may have bugs to find."""
 _NO_RULE = ""
 """The rule of a baseline task, which injects no fault."""
 
@@ -51,9 +53,9 @@ class Agenda:
     planned again. A budget is thus spent on baselines only for the tests that it reaches.
     """
 
-    def __init__(self, exploration: Exploration, kinds: Collection[str]) -> None:
+    def __init__(self, exploration: Exploration, settings: Settings) -> None:
         self._exploration = exploration
-        self._kinds = kinds
+        self._settings = settings
         self._schedule = Schedule()
         self._surveyed: dict[str, BaselineTask] = {}
         """The tests whose trials are provisional, each with the baseline task that runs when the first trial is due."""
@@ -66,6 +68,8 @@ class Agenda:
         """The number of times that a failure must repeat to count as a finding."""
         self._running: dict[tuple[str, str], int] = {}
         """The number of reruns that each task in progress represents, by test and rule."""
+        self._waiting_tests: dict[tuple[str, ...], str] = {}
+        """The only test that gets each combination of an unlimited wait. It is the first, for stable findings."""
 
     @property
     def unexplored(self) -> int:
@@ -85,7 +89,7 @@ class Agenda:
             self._exploration.command_problem = run.failure.message
         elif run.status != "passed":
             self._skip(target, _SKIP_REASONS[run.status])
-        elif trials := plan(target.name, run, None, self._kinds):
+        elif trials := self._plan(target, run, None):
             self._surveyed[target.name] = BaselineTask(target, run)
             self._schedule.add(trials, is_provisional=True)
         else:
@@ -116,11 +120,13 @@ class Agenda:
         del self._running[target.name, _NO_RULE]
         if run.status != "passed":
             self._skip(target, _BASELINE_SKIP_REASONS.get(run.status, NEEDS_OTHERS))
+        elif not run.requests and task.first_run is not None:
+            self._skip(target, NO_REQUESTS_ALONE)
         elif not run.requests:
-            self._skip(target, NOT_SELECTED if task.first_run is None else NO_REQUESTS_ALONE)
+            self._skip(target, NOT_SELECTED if self._settings.tests_from else NO_REQUESTS)
         elif task.first_run is None:  # A second run reveals the generated names.
             self.add_test(target, run)
-        elif trials := plan(target.name, run, task.first_run, self._kinds):
+        elif trials := self._plan(target, run, task.first_run):
             self._exploration.tests.append(target.name)
             self._baselines[target.name] = baseline
             self._schedule.add(trials)
@@ -135,8 +141,29 @@ class Agenda:
         self._exploration.reruns.append(rerun)
         if rerun.outcome == "flaky":
             self._confirmations = FLAKY_SUITE_CONFIRMATIONS
+        if rerun.outcome == "not-reached" and rerun.message:
+            self._add_omission(rerun.test, rerun.message)
+
+    def _plan(self, target: Target, run: Observation, other: Observation | None) -> list[Trial]:
+        for reason in list_omissions(target, run, other, self._settings):
+            self._add_omission(target.name, reason)
+        trials = []
+        for trial in plan_trials(target, run, other, self._settings):
+            if trial.stage == Stage.UNLIMITED_WAIT:
+                chosen_test = self._waiting_tests.setdefault(trial.combination, trial.test)
+                if chosen_test != trial.test:
+                    continue
+            trials.append(trial)
+        return trials
+
+    def _add_omission(self, test: str, reason: str) -> None:
+        reasons = self._exploration.incomplete_tests.setdefault(test, [])
+        if reason not in reasons:
+            reasons.append(reason)
 
     def _skip(self, target: Target, reason: str) -> None:
         self._exploration.skipped_tests[target.name] = reason
         if reason in (FAILS, HANGS):
             self._exploration.failing_tests.append(target.name)
+        elif reason in _OBSTACLES:
+            self._add_omission(target.name, reason)

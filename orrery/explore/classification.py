@@ -1,195 +1,198 @@
-"""Classifies one run of a test under a rule. docs/explore.md gives the reason for each case."""
+"""Classifies one run of a test under a rule.
+
+A failure is a finding if Orrery has applied a write again, if an assertion has failed, or if the test hangs after a
+request that the client has not recovered from. Any other failure is a suspicion, unless it is the fault itself.
+"""
 
 import re
-from collections.abc import Callable, Sequence
+from collections import Counter
 from typing import NamedTuple
 
-from cluster.pipeline.faults.rule import DELAY_KINDS, PARTIAL, Rule
-from cluster.pipeline.log_entry import LogEntry
-from cluster.pipeline.outcomes import REJECTED
-from orrery.explore.command_output import without_application_log
+from cluster.pipeline.faults.rule import DELAY_KINDS, SILENCE, Rule
+from orrery.explore.command_output import _reports_failed_assertion
 from orrery.explore.error_matching import is_caused_by_fault, mentions_error_of, mentions_fault
-from orrery.explore.fallback import is_logged_fallback
+from orrery.explore.evidence import Evidence, accumulates, find_faulted_position
 from orrery.explore.observation import Failure, Observation
 from orrery.explore.planning import (
-    find_matches,
+    DELAY_S_MAX,
+    FAILURE_KINDS,
+    UNLIMITED_KINDS,
+    action_of,
     hints_of,
-    is_applied_write,
     is_attempted_write,
-    is_same_request,
     outlasts_expiry,
 )
 from orrery.explore.results import RunOutcome
 
-CLOCK_MARGIN_S = 0.05
+PAUSE_S_MIN = 0.1
+"""The shortest pause before a retry that can upset a test's timing."""
+POLLS_MIN = 3
+"""The number of equal requests that indicates a worker's loop."""
 
-_ELAPSED_TIME = re.compile(r"(?i)elapsed|duration|\btook\b|monotonic|perf_counter|\btime\(\)|total_seconds|\bp?ttl\(")
+NOT_IN_LOG = "the faulted request is missing from the request log"
+NO_ASSERTION = "no assertion has failed, and no write was applied twice"
+LOGGED = "the application has logged the error, and may have taken a fallback"
+PAUSED = "the test may only assume that the client does not pause before a retry"
+NOT_AWAITED = "a worker may repeat the request after the test has ended"
+EXPIRY_PENDING = "the request has started a timeout that had not elapsed"
+UNKNOWN_HANG = "the requests do not explain the hang"
+
+_ELAPSED_TIME = re.compile(r"(?i)elapsed|duration|\btook\b|monotonic|perf_counter|\btime\(\)|total_seconds")
 
 
 class Verdict(NamedTuple):
-    """The outcome of one run. A finding still needs its confirmation."""
+    """The outcome of one run, with the fields of `Rerun`. A finding still needs its confirmation."""
 
     outcome: RunOutcome
     was_retried: bool = False
     was_applied_twice: bool = False
+    waits_without_limit: bool = False
+    doubt: str = ""
 
 
-def classify(rule: Rule, run: Observation, baseline: Observation) -> Verdict:
+def classify(rule: Rule, run: Observation, baseline: Observation, skipped_s: float = 0.0) -> Verdict:
     """Returns the verdict for a run under `rule`. `baseline` is a run of the same test without faults."""
     if not run.hits:
         return Verdict("flaky" if run.status in ("failed", "hang") else "not-reached")
     faulted = next((entry for entry in run.requests if entry.fault), None)
-    was_retried = False
-    was_applied_twice = False
-    if faulted is not None:
-        repeats = _find_repeats(rule, faulted, run.requests, baseline.requests)
-        was_retried = bool(repeats)
-        if rule.kind != PARTIAL:  # The log does not show which entries of a batch were repeated.
-            was_applied_twice = _accumulates(faulted) and any(map(_accumulates, repeats))
-    return Verdict(_outcome(rule, run, baseline, faulted, was_retried), was_retried, was_applied_twice)
+    if faulted is None:
+        return Verdict("tolerated") if run.failure is None else Verdict("suspicion", doubt=NOT_IN_LOG)
+    evidence = Evidence(rule, run, baseline, faulted, skipped_s)
+    verdict = _judge(evidence)
+    return verdict._replace(was_retried=evidence.was_retried, was_applied_twice=evidence.was_applied_twice)
 
 
-def _accumulates(entry: LogEntry) -> bool:
-    """Returns whether a request was applied, and a repetition would add to its effect."""
-    return hints_of(entry).is_applied and not hints_of(entry).is_idempotent
+def has_time_limit(rule: Rule, baseline: Observation) -> bool:
+    """Returns whether the test, or the request that gets the fault, states how long the wait may take."""
+    position = find_faulted_position(rule, baseline)
+    has_own_timeout = position is not None and bool(hints_of(baseline.requests[position]).block_s)
+    return has_own_timeout or baseline.limits_duration
 
 
-def _outcome(
-    rule: Rule, run: Observation, baseline: Observation, faulted: LogEntry | None, was_retried: bool
-) -> RunOutcome:
-    failure = run.failure
+def _judge(evidence: Evidence) -> Verdict:
+    failure = evidence.run.failure
     if failure is None:
-        return "tolerated"
-    if any(is_caused_by_fault(error, rule.kind, faulted) for error in run.thread_errors):
-        return "surfaced"
-    if run.status == "hang":
-        is_late = rule.kind in DELAY_KINDS and faulted is not None and _has_missed_event(rule, run, faulted)
-        return "surfaced" if is_late and not was_retried else "hang"
-    if _has_surfaced(rule, failure, run, baseline, faulted):
-        return "surfaced"
+        return Verdict("tolerated")
+    if any(is_caused_by_fault(error, evidence.rule.kind, evidence.faulted) for error in evidence.run.thread_errors):
+        return Verdict("surfaced")
+    if evidence.run.status == "hang":
+        return _judge_hang(evidence)
+    if _has_surfaced(evidence, failure):
+        return Verdict("surfaced")
     if failure.phase == "teardown" and not _is_assertion(failure):
-        return "tolerated"  # The test's checks have passed, and a fixture cannot clean up the unusual state.
+        return Verdict("tolerated")  # The test's checks have passed, and a fixture cannot clean up the unusual state.
     if failure.is_about_logs:
-        return "tolerated"  # A correct retry may log another message.
-    if faulted is not None and is_logged_fallback(rule, run, baseline, run.requests.index(faulted)):
-        return "surfaced"
-    if rule.kind in DELAY_KINDS and _depends_on_time(rule, failure, run, faulted, was_retried):
-        return "surfaced"
-    return "wrong-result"
+        return Verdict("tolerated")  # A correct retry may log another message.
+    is_delay = evidence.rule.kind in DELAY_KINDS
+    if is_delay and _measures_time(failure) and not evidence.was_retried:
+        return Verdict("wrong-result")  # The test limits its duration, and the client has no timeout within it.
+    is_slow = is_delay or evidence.rule.kind == SILENCE
+    if is_slow and not evidence.has_race:
+        return Verdict("surfaced")  # The test only assumes that requests are fast.
+    doubt = _find_doubt(evidence, failure)
+    return Verdict("suspicion", doubt=doubt) if doubt else Verdict("wrong-result")
 
 
-def _has_surfaced(
-    rule: Rule, failure: Failure, run: Observation, baseline: Observation, faulted: LogEntry | None
-) -> bool:
+def _judge_hang(evidence: Evidence) -> Verdict:
+    rule = evidence.rule
+    if rule.kind in UNLIMITED_KINDS and evidence.is_still_waiting:
+        is_worker_retrying = rule.kind != SILENCE and _has_worker(evidence.baseline)  # It must outlast an outage.
+        is_finding = has_time_limit(rule, evidence.baseline) and not is_worker_retrying
+        return Verdict("hang" if is_finding else "tolerated", waits_without_limit=True)
+    doubt = _find_doubt_about_hang(evidence)
+    return Verdict("suspicion", doubt=doubt) if doubt else Verdict("hang")
+
+
+def _find_doubt(evidence: Evidence, failure: Failure) -> str:
+    """Returns the reason that a failed run is only a suspicion, or an empty string for a finding."""
+    if _measures_time(failure) and evidence.pause_s >= PAUSE_S_MIN:
+        return PAUSED
+    if evidence.was_applied_twice or evidence.rejected_retries:
+        return ""
+    if _is_upset_by_pause(evidence):
+        return PAUSED
+    if evidence.has_repeated_applied_write:
+        return ""
+    if not _is_assertion(failure):
+        return NO_ASSERTION
+    if evidence.has_recovered or evidence.rule.kind not in FAILURE_KINDS:
+        return ""
+    # Logging does not handle a failed write. But in mere output, a log line cannot be told from the test's failure.
+    may_be_handled = not is_attempted_write(evidence.usual) or not failure.errors
+    if may_be_handled and not evidence.is_half_done and _was_logged(evidence, failure):
+        return LOGGED
+    return NOT_AWAITED if _may_be_repeated_later(evidence) else ""
+
+
+def _find_doubt_about_hang(evidence: Evidence) -> str:
+    """Returns the reason that a hang is only a suspicion, or an empty string if its cause is known."""
+    faulted = evidence.faulted
+    if hints_of(faulted).expiry_s > evidence.run.ended - faulted.time:
+        return EXPIRY_PENDING
+    if evidence.was_applied_twice:
+        return ""
+    if evidence.rule.kind in DELAY_KINDS:
+        return "" if evidence.has_race else UNKNOWN_HANG
+    if evidence.has_recovered:
+        is_explained = evidence.has_repeated_applied_write and not _is_upset_by_pause(evidence)
+        return "" if is_explained else UNKNOWN_HANG
+    is_lost = evidence.rule.kind in FAILURE_KINDS
+    return NOT_AWAITED if is_lost and _may_be_repeated_later(evidence) else ""
+
+
+def _has_surfaced(evidence: Evidence, failure: Failure) -> bool:
     """Returns whether the failure reports the injected fault, rather than a wrong result."""
+    kind = evidence.rule.kind
     if not failure.errors:
-        baseline_lines = set(baseline.output.splitlines())
-        output = "\n".join(line for line in run.output.splitlines() if line not in baseline_lines)
-        if faulted is not None and is_attempted_write(faulted):  # Logging a failed write does not handle it.
-            output = without_application_log(output)
-        return mentions_fault(output, rule.kind, faulted)
-    # A retry inside an `except` block has the transport error as its context, but its own rejection is the result.
+        text = failure.message if _is_assertion(failure) else evidence.new_output
+        return mentions_fault(text, kind, evidence.faulted)
     raised = failure.errors[0]
-    if faulted is not None and not is_caused_by_fault(raised, rule.kind, faulted):
-        for entry in run.requests:
-            is_later_rejection = entry.time > faulted.time and entry.outcome == REJECTED
-            if is_later_rejection and _is_retry(entry, faulted) and mentions_error_of(raised.message, entry):
-                return False
-    return any(is_caused_by_fault(error, rule.kind, faulted) for error in failure.errors)
+    if is_caused_by_fault(raised, kind, evidence.faulted):
+        return True
+    # A retry inside an `except` block has the transport error as its context, but its own rejection is the result.
+    if any(mentions_error_of(raised.message, retry) for retry in evidence.rejected_retries):
+        return False
+    return any(is_caused_by_fault(error, kind, evidence.faulted) for error in failure.errors)
 
 
-def _is_retry(entry: LogEntry, faulted: LogEntry) -> bool:
-    """Returns whether a later request repeats the faulted one, or a write of the transaction that it has committed."""
-    if faulted.operation == "COMMIT" and not set(entry.resources).isdisjoint(faulted.resources):
-        return is_attempted_write(entry)
-    return is_same_request(entry, faulted)
+def _was_logged(evidence: Evidence, failure: Failure) -> bool:
+    kind = evidence.rule.kind
+    if any(is_caused_by_fault(error, kind, evidence.faulted) for error in failure.logged):
+        return True
+    return mentions_fault(evidence.new_output, kind, evidence.faulted)
 
 
 def _is_assertion(failure: Failure) -> bool:
     if not failure.errors:
-        return False
+        return any(map(_reports_failed_assertion, failure.output.splitlines()))
     types = failure.errors[0].types
     return "AssertionError" in types or "Failed" in types
 
 
-def _depends_on_time(
-    rule: Rule, failure: Failure, run: Observation, faulted: LogEntry | None, was_retried: bool
-) -> bool:
-    """Returns whether the test has failed only because it assumes that requests are fast."""
-    if faulted is None or _ELAPSED_TIME.search(failure.source):
-        return True
-    if run.ended < faulted.time + rule.delay_s - CLOCK_MARGIN_S:
-        return not was_retried  # The test has not waited for the request.
-    during = _list_during_delay(rule, run, faulted)
-    if was_retried and any(is_same_request(entry, faulted) for entry in during):
+def _measures_time(failure: Failure) -> bool:
+    return _is_assertion(failure) and _ELAPSED_TIME.search(failure.source or failure.message) is not None
+
+
+def _is_upset_by_pause(evidence: Evidence) -> bool:
+    """Returns whether the pause before a harmless retry can have made the test miss a worker's result or a TTL."""
+    if evidence.pause_s < PAUSE_S_MIN or accumulates(evidence.faulted):
         return False
-    # Without a race, the fault was a mere pause, in which a key may have expired or a test may have stopped waiting.
-    return not _is_race(rule, run, faulted, during)
+    return _has_worker(evidence.baseline) or outlasts_expiry(evidence.baseline.requests, DELAY_S_MAX)
 
 
-def _has_missed_event(rule: Rule, run: Observation, faulted: LogEntry) -> bool:
-    """Returns whether a client has waited out a delay, during which an unrelated write arrived, such as a message
-    that the test publishes after a fixed sleep.
-    """
-    delay_end = faulted.time + rule.delay_s - CLOCK_MARGIN_S
-    during = _list_during_delay(rule, run, faulted)
-    has_waited = any(entry.connection == faulted.connection and entry.time > delay_end for entry in run.requests)
-    return has_waited and any(map(is_applied_write, during)) and not _is_race(rule, run, faulted, during)
+def _may_be_repeated_later(evidence: Evidence) -> bool:
+    """Returns whether a failed request has lost nothing that a worker's next round could not repair."""
+    if accumulates(evidence.faulted) or evidence.is_half_done:
+        return False
+    return _has_worker(evidence.baseline)
 
 
-def _list_during_delay(rule: Rule, run: Observation, faulted: LogEntry) -> list[LogEntry]:
-    start = faulted.time + CLOCK_MARGIN_S
-    end = faulted.time + rule.delay_s - CLOCK_MARGIN_S
-    return [entry for entry in run.requests if start < entry.time < end and hints_of(entry).worthwhile_kinds]
-
-
-def _is_race(rule: Rule, run: Observation, faulted: LogEntry, during: Sequence[LogEntry]) -> bool:
-    """Returns whether the requests during a delay include a write, and one for a delayed or an expired resource."""
-    contested = set(faulted.resources)
-    for entry in run.requests:
-        if entry.time <= faulted.time and outlasts_expiry([entry], rule.delay_s):
-            contested.update(entry.resources)
-    has_conflict = any(_may_access(entry, contested) for entry in during)
-    return has_conflict and any(map(is_applied_write, during))
-
-
-def _may_access(entry: LogEntry, resources: set[str]) -> bool:
-    """Returns whether a request may access one of `resources`. If either side names no resource, it may."""
-    if not resources or not entry.resources:
-        return True
-    return not resources.isdisjoint(entry.resources)
-
-
-def _find_repeats(
-    rule: Rule, faulted: LogEntry, requests: Sequence[LogEntry], usual: Sequence[LogEntry]
-) -> list[LogEntry]:
-    """Returns the later requests that equal the faulted one, unless the test also sends as many without faults."""
-    position = next(position for position, entry in enumerate(requests) if entry is faulted)
-    later = [entry for entry in requests[position + 1 :] if is_same_request(entry, faulted)]
-    matches = find_matches(rule.pattern, rule.kind, requests)
-    usual_matches = find_matches(rule.pattern, rule.kind, usual)
-    if len(matches) > len(usual_matches):
-        return later
-    # The test may have failed before it sent all of its usual requests.
-    if 0 < rule.nth <= len(usual_matches):
-        usual_position = usual_matches[rule.nth - 1]
-        # Reads may precede a retry: those of another thread, or of a transaction that starts again.
-        for ends_search in (_is_worth_faulting, is_applied_write):
-            if _count_repeats(requests, position, ends_search) > _count_repeats(usual, usual_position, ends_search):
-                return later
-    return []
-
-
-def _is_worth_faulting(entry: LogEntry) -> bool:
-    return bool(hints_of(entry).worthwhile_kinds)
-
-
-def _count_repeats(requests: Sequence[LogEntry], position: int, ends_search: Callable[[LogEntry], object]) -> int:
-    """Returns the number of a request's repetitions before the first other request for which `ends_search` is true."""
-    count = 0
-    for entry in requests[position + 1 :]:
-        if is_same_request(entry, requests[position]):
-            count += 1
-        elif ends_search(entry):
-            break
-    return count
+def _has_worker(baseline: Observation) -> bool:
+    """Returns whether the application polls or blocks for work, so that the test has to wait for it."""
+    polls = Counter[tuple[str, ...]]()
+    for position, entry in enumerate(baseline.requests):
+        if hints_of(entry).block_s is not None:
+            return True
+        if hints_of(entry).worthwhile_kinds and position not in baseline.own_requests:
+            polls[*action_of(entry), *entry.resources] += 1
+    return max(polls.values(), default=0) >= POLLS_MIN

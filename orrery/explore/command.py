@@ -8,9 +8,9 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from cluster.pipeline.faults.rule import KINDS
 from orrery.cli.cluster_arguments import add_cluster_arguments
 from orrery.explore.explorer import Explorer
+from orrery.explore.methods import DEFAULT_FAULTS, FAULTS, RACE
 from orrery.explore.report.reporter import REPORT_OPTIONS, Reporter, add_report_arguments
 from orrery.explore.settings import Settings
 from orrery.explore.targets import validate_template
@@ -35,7 +35,11 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         "The exit code is 0 without findings, 1 with findings, and 2 if the tests could not be explored."
     )
     command.add_argument(
-        "--faults", metavar="A,B", type=_parse_kinds, default=KINDS, help=f"the faults to try: {', '.join(KINDS)}"
+        "--faults",
+        metavar="A,B",
+        type=_parse_kinds,
+        default=DEFAULT_FAULTS,
+        help=f"the faults to try (default: all except race): {', '.join(FAULTS)}",
     )
     command.add_argument(
         "--budget", metavar="T", type=_parse_time, default="10m", help="start no rerun after this time (default: 10m)"
@@ -112,7 +116,7 @@ def run(
         tests_from=Path(tests_from) if tests_from else None,
         test_command=_parse_template(test_command) if test_command else (),
         is_whole_command=whole_command,
-        explores_races=races,
+        explores_races=races or RACE in faults,
         recover_command=recover,
         check_command=check,
         only_rule=only,
@@ -143,9 +147,9 @@ def run(
 def _parse_kinds(text: str) -> list[str]:
     kinds = [kind.strip().lower() for kind in text.split(",")]
     for kind in kinds:
-        if kind not in KINDS:
-            nearest = get_close_matches(kind, KINDS, n=1)
-            advice = f"did you mean {nearest[0]}?" if nearest else f"the faults are: {', '.join(KINDS)}"
+        if kind not in FAULTS:
+            nearest = get_close_matches(kind, FAULTS, n=1)
+            advice = f"did you mean {nearest[0]}?" if nearest else f"the faults are: {', '.join(FAULTS)}"
             raise argparse.ArgumentTypeError(f"there is no fault {kind!r}; {advice}")
     return kinds
 

@@ -2,18 +2,21 @@
 
 import re
 
-from cluster.pipeline.faults.rule import DELAY_KINDS, DUPLICATE, STALE
+from cluster.pipeline.faults.rule import DELAY_KINDS, DUPLICATE, SILENCE, STALE
 from cluster.pipeline.log_entry import LogEntry
 from orrery.explore.observation import ErrorText
 
 DISTINCTIVE_CODE_CHARACTERS_MIN = 9
 DISTINCTIVE_MESSAGE_CHARACTERS_MIN = 16
 
+_SLOW_KINDS = frozenset({*DELAY_KINDS, SILENCE})
+"""The faults that a client reports as a timeout."""
 _TRANSPORT_NAME = (
     r"Connection(?:Closed|Reset|Aborted|Refused|Lost|Failed|Interrupted|Error|Exception|Failure)|BrokenPipe"
     r"|(?:Server|Remote)Disconnected|IncompleteRead|ResponseStreamingError|ChunkedEncodingError|ClientPayloadError"
     r"|RemoteProtocolError|Network(?:Error|Exception)|SocketException|SocketClosed|NoHttpResponseException"
     r"|EndOfStream|BrokenResourceError|StreamClosedError|ResponseNeverReceived"
+    r"|MaxRetriesPerRequestError|Client(?:Closed|Offline)Error|DisconnectsClientError"
 )
 _TRANSPORT_TYPE = re.compile(rf"{_TRANSPORT_NAME}|^(?:EOFError|SSLEOFError|ClientOSError|HTTPClientError)$")
 _TRANSPORT_TEXT = re.compile(
@@ -22,7 +25,7 @@ _TRANSPORT_TEXT = re.compile(
     r"|TypeError: fetch failed|\berror: 'fetch failed'"
     r"|(?i:connection (?:was |is |has been )?(?:closed|reset|aborted|lost|broken)|closed (?:the |idle )?connection"
     r"|broken pipe|socket hang up|socket closed|other side closed|server disconnected"
-    r"|empty reply from server)"
+    r"|empty reply from server|aborted due to connection close|stream isn't writeable)"
 )
 _TIMEOUT_TYPE = re.compile(r"Timeout|TimedOut|DeadlineExceeded|^(?:timeout|Empty)$")
 _TIMEOUT_TEXT = re.compile(r"Timeout(?:Error|Exception)|TIMED_?OUT|(?i:timed out|i/o timeout|deadline[ _]?exceeded)")
@@ -51,7 +54,7 @@ def is_caused_by_fault(error: ErrorText, kind: str, faulted: LogEntry | None) ->
     if any(_TRANSPORT_TYPE.search(name) for name in error.types):
         return True
     # After another fault, a timeout is the test's way to say that a result never came.
-    if kind in DELAY_KINDS and any(_TIMEOUT_TYPE.search(name) for name in error.types):
+    if kind in _SLOW_KINDS and any(_TIMEOUT_TYPE.search(name) for name in error.types):
         return True
     if "DID NOT RAISE" in error.message:  # The message names the expected type.
         return False
@@ -66,7 +69,7 @@ def mentions_fault(text: str, kind: str, faulted: LogEntry | None) -> bool:
         return True
     if faulted is not None and faulted.protocol == "postgres" and _SQL_SESSION_TEXT.search(text):
         return True
-    if kind in DELAY_KINDS:
+    if kind in _SLOW_KINDS:
         return _TIMEOUT_TEXT.search(text) is not None
     if faulted is None or not kind.startswith(("error", "partial", "compacted", "rebalance")):
         return False

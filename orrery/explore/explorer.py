@@ -11,8 +11,9 @@ from contextlib import closing
 
 from orrery.explore.agenda import NO_REQUESTS, NOT_SELECTED, Agenda, BaselineTask, TrialTask
 from orrery.explore.job import Job
+from orrery.explore.methods import perform_trial
 from orrery.explore.progress import Progress
-from orrery.explore.reruns import run_baseline, run_trial
+from orrery.explore.reruns import run_baseline
 from orrery.explore.results import Exploration
 from orrery.explore.settings import Settings
 from runtime.terminal import format_elapsed
@@ -35,7 +36,7 @@ class Explorer:
         self._settings = settings
         self._save = save
         self._exploration = Exploration(command=list(settings.command))
-        self._agenda = Agenda(self._exploration, settings.kinds)
+        self._agenda = Agenda(self._exploration, settings)
         self._progress = Progress()
         self._changed = threading.Condition()
         self._jobs: list[Job] = []
@@ -157,7 +158,7 @@ class Explorer:
                 self._changed.notify_all()
             return
         start_s = time.monotonic()
-        rerun = run_trial(job, self._settings, task.baseline, task.trial, task.confirmations)
+        rerun = perform_trial(job, self._settings, task.baseline, task.trial, task.confirmations)
         with self._changed:
             self._agenda.add_rerun(rerun, time.monotonic() - start_s)
             if rerun.is_finding or rerun.requests:

@@ -1,34 +1,68 @@
 """Plans a test's reruns from the requests that it sends without faults."""
 
 import math
-from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import NamedTuple
 
-from cluster.pipeline.faults.rule import DELAY_KINDS, DROP_REQUEST, DROP_RESPONSE, KINDS, escape_resource
+from cluster.pipeline.faults.rule import (
+    DELAY_KINDS,
+    DELAY_RESPONSE,
+    DROP_REQUEST,
+    DROP_RESPONSE,
+    ERROR_KINDS,
+    KILL_KINDS,
+    KINDS,
+    OUTAGE,
+    SILENCE,
+    escape_resource,
+)
 from cluster.pipeline.log_entry import FaultHints, LogEntry
 from cluster.pipeline.request_pattern import RequestPattern
 from orrery.explore.names import NamePatterns, without_numbers
-from orrery.explore.observation import Observation
-from orrery.explore.trial import Trial
+from orrery.explore.observation import Caller, Observation
+from orrery.explore.trial import Stage, Trial
 
 DELAY_S_DEFAULT = 6.0
 DELAY_S_MAX = 10.0
+"""The longest delay that outlasts a short expiry."""
+LONG_EXPIRY_S_MAX = 60.0
+"""The longest expiry that a delay outlasts. A finding is confirmed and replayed in real time."""
 EXPIRY_MARGIN_S = 1.0
 """The time by which a delay exceeds an expiry, in which another client can take over a lock or a message."""
 LOOP_NAMES_MIN = 3
 """The minimum number of names, equal except for their numbers, that count as one resource of a loop."""
 RESOURCES_PER_OPERATION_MAX = 32
-"""The number of an operation's resources that get faults in one test. Further ones are taken to be part of a loop."""
+"""The number of an operation's distinct resources and statements that get faults in one test."""
 
+UNLIMITED_KINDS = frozenset({SILENCE, OUTAGE})
+"""The faults that last until the client gives up."""
+FAILURE_KINDS = frozenset({DROP_REQUEST, DROP_RESPONSE, *ERROR_KINDS, *UNLIMITED_KINDS})
+"""The faults that a client sees as a failed request."""
+_CONNECTION_KINDS = frozenset({DROP_REQUEST, DROP_RESPONSE, *UNLIMITED_KINDS})
+"""The faults that end with the loss of the connection."""
 _CALLER_KINDS = frozenset({"partial", "stale"})
 """The faults that a correct client library passes on to its caller."""
 ACKNOWLEDGEMENTS = frozenset({"OffsetCommit", "DeleteMessage", "DeleteMessageBatch", "XACK"})
 _NO_HINTS = FaultHints(kinds=[], worthwhile_kinds=[], is_applied=False, is_idempotent=True, expiry_s=0.0)
 
 
+class _Candidate(NamedTuple):
+    """A request that can get faults."""
+
+    position: int
+    resource: str
+    """The pattern of its first resource."""
+
+
 def hints_of(entry: LogEntry) -> FaultHints:
     """Returns a request's hints. A protocol without faults has none."""
     return entry.hints if isinstance(entry.hints, FaultHints) and not entry.ends_stream else _NO_HINTS
+
+
+def is_significant(entry: LogEntry) -> bool:
+    """Returns False for a handshake, a heartbeat or an empty poll."""
+    return not UNLIMITED_KINDS.issuperset(hints_of(entry).worthwhile_kinds)
 
 
 def is_applied_write(entry: LogEntry) -> bool:
@@ -42,9 +76,13 @@ def is_attempted_write(entry: LogEntry) -> bool:
 
 
 def is_same_request(one: LogEntry, other: LogEntry) -> bool:
-    """Returns whether two requests have the same operation and resources."""
-    is_same_operation = (one.protocol, one.operation) == (other.protocol, other.operation)
-    return is_same_operation and one.resources == other.resources and not one.ends_stream
+    """Returns whether two requests have the same resources, and the same statement, script or operation."""
+    return action_of(one) == action_of(other) and one.resources == other.resources and not one.ends_stream
+
+
+def action_of(entry: LogEntry) -> tuple[str, str]:
+    """Returns a value that is equal for EVALSHA and the EVAL of the same script, and differs between statements."""
+    return entry.protocol, hints_of(entry).identity or entry.operation
 
 
 def outlasts_expiry(requests: Sequence[LogEntry], delay_s: float) -> bool:
@@ -53,54 +91,156 @@ def outlasts_expiry(requests: Sequence[LogEntry], delay_s: float) -> bool:
 
 
 def plan(test: str, run: Observation, other: Observation | None, kinds: Collection[str] = KINDS) -> list[Trial]:
-    """Returns a trial for each distinct operation, resource and fault of `run`. `other` reveals generated names."""
-    requests = run.requests
-    other_names = None
-    if other is not None:
-        other_names = (name for entry in other.requests for name in entry.resources)
-    names = NamePatterns(other_names)
-    resources = {position: _resource_pattern(requests[position], names) for position in _find_candidates(run)}
-    # A shape is a request's protocol, operation and resource without numbers. Each group gets one trial per fault.
-    # A group is a whole shape if that has enough resources to be a loop, and otherwise a single resource.
+    """Returns a trial for each distinct request of `run` and each fault. `other` reveals generated names."""
+    groups, _ = _group_requests(run, other)
+    in_test_transaction = _find_requests_in_test_transactions(run.requests)
+    trials: dict[str, Trial] = {}  # By rule, because two groups can lead to the same one.
+    for group in groups:
+        for candidate, kind in _choose_faults(run, group, in_test_transaction):
+            if kind in kinds:
+                trial = _make_trial(test, run, candidate, kind)
+                trials[trial.rule] = trial
+    return _without_repeated_waits(trials.values())
+
+
+def _without_repeated_waits(trials: Iterable[Trial]) -> list[Trial]:
+    """Returns the trials with only the first of each combination of an unlimited wait."""
+    kept = []
+    waits = set()
+    for trial in trials:
+        if trial.stage == Stage.UNLIMITED_WAIT:
+            if trial.combination in waits:
+                continue
+            waits.add(trial.combination)
+        kept.append(trial)
+    return kept
+
+
+def list_truncated_operations(run: Observation, other: Observation | None) -> list[str]:
+    """Returns each `PROTOCOL:OPERATION` of which `plan` omits requests because of RESOURCES_PER_OPERATION_MAX."""
+    _, truncated = _group_requests(run, other)
+    return sorted(truncated)
+
+
+def _group_requests(run: Observation, other: Observation | None) -> tuple[list[list[_Candidate]], set[str]]:
+    """Returns the groups of equal requests, and the operations that have too many groups."""
+    candidates = _find_candidates(run, other)
+    # A shape is a request's protocol, operation and resource without numbers. It is a loop if it has many resources.
     resources_by_shape = defaultdict[tuple[str, str, str], set[str]](set)
-    for position, resource in resources.items():
-        entry = requests[position]
+    for position, resource in candidates:
+        entry = run.requests[position]
         resources_by_shape[entry.protocol, entry.operation, without_numbers(resource)].add(resource)
-    groups_by_operation = defaultdict[tuple[str, str], set[tuple[str, ...]]](set)
-    trials: dict[tuple[str, ...], Trial] = {}
-    in_test_transaction = _find_requests_in_test_transactions(requests)
-    for position, resource in resources.items():
-        entry = requests[position]
-        shape = entry.protocol, entry.operation, without_numbers(resource)
-        is_loop = len(resources_by_shape[shape]) >= LOOP_NAMES_MIN
-        group = shape if is_loop else (*shape, resource)
-        operation_groups = groups_by_operation[entry.protocol, entry.operation]
-        if group not in operation_groups and len(operation_groups) >= RESOURCES_PER_OPERATION_MAX:
-            continue
-        operation_groups.add(group)
-        for kind in hints_of(entry).worthwhile_kinds:
-            if kind not in kinds or (*group, kind) in trials:
-                continue
-            if kind in _CALLER_KINDS and position in run.direct_requests:
-                continue
-            if kind in (DROP_REQUEST, DROP_RESPONSE) and position in in_test_transaction:
-                continue  # The test's data would be lost with the connection, so no application could pass.
-            delay_s = choose_delay_s(requests, position) if kind in DELAY_KINDS else 0.0
-            rule = _format_rule(requests, position, resource, kind, delay_s)
-            trials[(*group, kind)] = Trial(test, rule, (*shape, kind), entry.access == "write", delay_s)
-    trials_by_rule = {trial.rule: trial for trial in trials.values()}  # Removes trials with equal rules.
-    return list(trials_by_rule.values())
+    groups: dict[tuple[str, str, str, Caller | None], list[_Candidate]] = {}
+    group_counts = Counter[str]()
+    truncated = set()
+    for candidate in candidates:
+        entry = run.requests[candidate.position]
+        operation = f"{entry.protocol}:{entry.operation}"
+        loop_name = without_numbers(candidate.resource)
+        is_loop = len(resources_by_shape[entry.protocol, entry.operation, loop_name]) >= LOOP_NAMES_MIN
+        name = loop_name if is_loop else candidate.resource
+        # Two lines can send writes that differ only in their values, as a queue's claim and its completion do.
+        writer = run.callers.get(candidate.position) if is_attempted_write(entry) else None
+        key = operation, name, hints_of(entry).identity, writer
+        if key in groups:
+            groups[key].append(candidate)
+        elif group_counts[operation] < RESOURCES_PER_OPERATION_MAX:
+            groups[key] = [candidate]
+            group_counts[operation] += 1
+        else:
+            truncated.add(operation)
+    return list(groups.values()), truncated
 
 
-def _find_candidates(run: Observation) -> list[int]:
-    """Returns the positions of the requests that can get a fault.
+def _find_candidates(run: Observation, other: Observation | None) -> list[_Candidate]:
+    """Returns the requests that can get a fault.
 
     A fault in a test's own check says nothing about the application, so those requests are used only if there are no
     others.
     """
-    worthwhile = [position for position, entry in enumerate(run.requests) if hints_of(entry).worthwhile_kinds]
-    from_application = [position for position in worthwhile if position not in run.own_requests]
-    return from_application or worthwhile
+    other_names = None
+    if other is not None:
+        other_names = (name for entry in other.requests for name in entry.resources)
+    names = NamePatterns(other_names)
+    positions = [position for position, entry in enumerate(run.requests) if hints_of(entry).worthwhile_kinds]
+    from_application = [position for position in positions if position not in run.own_requests]
+    if any(is_significant(run.requests[position]) for position in from_application):
+        positions = from_application
+    return [_Candidate(position, _resource_pattern(run.requests[position], names)) for position in positions]
+
+
+def _choose_faults(
+    run: Observation, group: Sequence[_Candidate], in_test_transaction: set[int]
+) -> Iterator[tuple[_Candidate, str]]:
+    """Yields each fault of a group, with the first request that can get it."""
+    excluded = set[str](KILL_KINDS)
+    for candidate in group:
+        for kind in hints_of(run.requests[candidate.position]).worthwhile_kinds:
+            if kind in excluded:
+                continue
+            if kind in _CALLER_KINDS and candidate.position in run.direct_requests:
+                continue
+            if kind in _CONNECTION_KINDS and candidate.position in in_test_transaction:
+                continue  # The test's data would be lost with the connection, so no application could pass.
+            excluded.add(kind)
+            yield candidate, kind
+
+
+def _make_trial(test: str, run: Observation, candidate: _Candidate, kind: str) -> Trial:
+    position, resource = candidate
+    entry = run.requests[position]
+    delay_s = 0.0
+    wait_s = 0.0
+    if kind in DELAY_KINDS:
+        delay_s, wait_s = _choose_delay(run.requests[: position + 1], kind)
+    request = f"{without_numbers(resource)} {hints_of(entry).identity}"
+    combination = entry.protocol, entry.operation, request, kind
+    if kind in UNLIMITED_KINDS and not _needs_own_unlimited_wait(run, position, kind):
+        # The client's timeouts and retries are usually the same for all requests of a protocol.
+        scope = "with a time limit" if run.limits_duration else ""
+        combination = entry.protocol, "", scope, kind
+    return Trial(
+        test=test,
+        rule=_format_rule(run.requests, position, resource, kind, delay_s),
+        combination=combination,
+        is_write=entry.access == "write",
+        delay_s=delay_s,
+        stage=_choose_stage(run, position, kind, wait_s),
+        skipped_s=delay_s - wait_s,
+    )
+
+
+def _needs_own_unlimited_wait(run: Observation, position: int, kind: str) -> bool:
+    """Returns whether `silence` or `outage` can show a bug that is specific to the request at `position`."""
+    if kind == SILENCE:
+        return bool(hints_of(run.requests[position]).block_s)
+    return _is_second_write(run, position)
+
+
+def _is_second_write(run: Observation, position: int) -> bool:
+    """Returns whether the application's work is half done if the request at `position` fails."""
+    earlier = [entry for at, entry in enumerate(run.requests[:position]) if at not in run.own_requests]
+    return leaves_work_half_done(run.requests[position], earlier)
+
+
+def leaves_work_half_done(entry: LogEntry, earlier: Sequence[LogEntry]) -> bool:
+    """Returns whether a write follows a write to another system, or the acknowledgement of a message."""
+    if not is_attempted_write(entry):
+        return False
+    writes = filter(is_applied_write, earlier)
+    return any(write.protocol != entry.protocol or write.operation in ACKNOWLEDGEMENTS for write in writes)
+
+
+def _choose_stage(run: Observation, position: int, kind: str, wait_s: float) -> Stage:
+    if kind in UNLIMITED_KINDS:
+        return Stage.UNLIMITED_WAIT
+    if kind in DELAY_KINDS:
+        return Stage.KNOWN_HAZARD if wait_s <= EXPIRY_MARGIN_S else Stage.DELAY
+    if kind == DROP_RESPONSE and is_applied_write(run.requests[position]):
+        return Stage.RETRIED_WRITE
+    if kind == DROP_REQUEST and _is_second_write(run, position):
+        return Stage.KNOWN_HAZARD
+    return Stage.OTHER_FAULT if kind in FAILURE_KINDS else Stage.KNOWN_HAZARD
 
 
 def _format_rule(requests: Sequence[LogEntry], position: int, resource: str, kind: str, delay_s: float) -> str:
@@ -125,14 +265,21 @@ def find_matches(pattern: RequestPattern, kind: str, requests: Sequence[LogEntry
     ]
 
 
-def choose_delay_s(requests: Sequence[LogEntry], position: int) -> float:
-    """Returns a delay that outlasts the TTLs and timeouts that the test has started up to a request, if one can."""
-    expiries = (hints_of(entry).expiry_s for entry in requests[: position + 1])
-    longest_s = max((expiry_s for expiry_s in expiries if 0 < expiry_s < DELAY_S_MAX), default=0.0)
-    if not longest_s:
-        return DELAY_S_DEFAULT
-    delay_s = math.ceil((longest_s + EXPIRY_MARGIN_S) * 10) / 10  # Rounds up to a tenth of a second.
-    return min(delay_s, DELAY_S_MAX)
+def _choose_delay(requests: Sequence[LogEntry], kind: str) -> tuple[float, float]:
+    """Returns a delay that outlasts the expiries that the requests have started, and its part that takes real time."""
+    expiries = [hints_of(entry).expiry_s for entry in requests]
+    if short := [expiry_s for expiry_s in expiries if 0 < expiry_s < DELAY_S_MAX]:
+        delay_s = min(_add_margin(max(short)), DELAY_S_MAX)
+        # A late request can follow its own retry, which depends on the client's clock.
+        return delay_s, EXPIRY_MARGIN_S if kind == DELAY_RESPONSE else delay_s
+    long = [expiry_s for expiry_s in expiries if 0 < expiry_s <= LONG_EXPIRY_S_MAX]
+    if long and kind == DELAY_RESPONSE:
+        return _add_margin(max(long)), DELAY_S_DEFAULT  # The real part still exceeds the usual timeouts of clients.
+    return DELAY_S_DEFAULT, DELAY_S_DEFAULT
+
+
+def _add_margin(expiry_s: float) -> float:
+    return math.ceil((expiry_s + EXPIRY_MARGIN_S) * 10) / 10  # Rounds up to a tenth of a second.
 
 
 def _find_requests_in_test_transactions(requests: Sequence[LogEntry]) -> set[int]:

@@ -6,14 +6,15 @@ from typing import Any, Protocol
 
 import msgspec
 
-from cluster.pipeline.faults.rule import Rule
+from cluster.pipeline.faults.rule import DROP_RESPONSE, SILENCE, Rule
 from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.outcomes import RECEIVED
-from orrery.explore.classification import classify
+from orrery.explore.classification import Verdict, classify, has_time_limit
 from orrery.explore.command_output import failure_of_command
-from orrery.explore.control import choose_control, is_explained_by_pause
+from orrery.explore.evidence import accumulates, find_faulted_position
+from orrery.explore.job_cluster import JobCluster
 from orrery.explore.observation import Observation, Target
-from orrery.explore.planning import hints_of
+from orrery.explore.planning import hints_of, is_significant
 from orrery.explore.results import FINDING_OUTCOMES, Rerun
 from orrery.explore.settings import Settings
 from orrery.explore.trial import Trial
@@ -21,6 +22,13 @@ from orrery.explore.trial import Trial
 REQUESTS_BEFORE = REQUESTS_AFTER = 50
 """The number of requests around the faulted one that a finding keeps."""
 TIMEOUT_S_DEFAULT = 60.0
+KNOWN_HANG_FACTOR = 0.25
+"""The part of `--hang-after` that suffices for a hang that has occurred before, or that the requests predict."""
+SILENCE_FACTOR = 2.5
+"""The multiple of `--hang-after` for a silence that can be a finding. It lets an SDK's 60 s timeout elapse."""
+
+_PROTOCOLS_WITH_SHORT_TIMEOUTS = frozenset({"postgres", "redis"})
+"""The protocols whose clients by default either give up within seconds, or never."""
 
 
 class Runner(Protocol):
@@ -29,6 +37,9 @@ class Runner(Protocol):
     def run(
         self, target: Target, rule: str, limit_s: float, *, forks: bool, is_baseline: bool = False
     ) -> Observation: ...
+
+    @property
+    def cluster(self) -> JobCluster: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,53 +61,109 @@ def run_baseline(runner: Runner, settings: Settings, target: Target, usual_s: fl
 
 
 def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Trial, confirmations: int = 1) -> Rerun:
-    """Returns a trial's result. A finding has passed without the rule, and has repeated `confirmations` times."""
-    target = baseline.target
+    """Returns a trial's result. A finding has repeated `confirmations` times, under the rule of its replay command."""
     rule = Rule.parse(trial.rule)
-    limit_s = baseline.run.duration_s + trial.delay_s + settings.hang_after_s
-    run = runner.run(target, trial.rule, limit_s, forks=baseline.forks)
+    patience_s = _choose_patience_s(settings, baseline, rule)
+    if trial.skipped_s:
+        run, verdict = _run_with_skipped_delay(runner, baseline, trial, patience_s)
+        # An advance also expires a lock that its holder would renew, so a failure must recur in real time.
+        if verdict.outcome in ("tolerated", "surfaced"):
+            return _describe_rerun(settings, baseline, rule, run, verdict)
+    run = _run(runner, baseline, rule, patience_s)
     verdict = classify(rule, run, baseline.run)
-    control_rule = choose_control(rule, run) if verdict.outcome in FINDING_OUTCOMES else None
-    if control_rule:
-        control = runner.run(target, control_rule.text, limit_s + control_rule.delay_s, forks=baseline.forks)
-        if is_explained_by_pause(control_rule, control, run, baseline.run):
-            verdict = verdict._replace(outcome="surfaced")
     is_failure = verdict.outcome in FINDING_OUTCOMES
-    if is_failure and not _is_confirmed(runner, baseline, trial, verdict.outcome, limit_s, confirmations):
+    if is_failure and not _is_confirmed(runner, settings, baseline, rule, verdict, confirmations):
         verdict = verdict._replace(outcome="flaky")
+    return _describe_rerun(settings, baseline, rule, run, verdict)
+
+
+def _run(runner: Runner, baseline: Baseline, rule: Rule, patience_s: float) -> Observation:
+    limit_s = baseline.run.duration_s + rule.delay_s + patience_s
+    return runner.run(baseline.target, rule.text, limit_s, forks=baseline.forks)
+
+
+def _choose_patience_s(settings: Settings, baseline: Baseline, rule: Rule) -> float:
+    """Returns the time by which a run may exceed its normal time and the delay, before it counts as a hang."""
+    if _loses_awaited_element(baseline, rule):
+        return settings.hang_after_s * KNOWN_HANG_FACTOR
+    may_time_out_late = rule.pattern.protocol not in _PROTOCOLS_WITH_SHORT_TIMEOUTS
+    if rule.kind == SILENCE and may_time_out_late and has_time_limit(rule, baseline.run):
+        return settings.hang_after_s * SILENCE_FACTOR
+    return settings.hang_after_s
+
+
+def _loses_awaited_element(baseline: Baseline, rule: Rule) -> bool:
+    """Returns whether the rule drops the response to a blocking pop without a timeout, so that its retry blocks."""
+    position = find_faulted_position(rule, baseline.run)
+    if position is None or rule.kind != DROP_RESPONSE:
+        return False
+    entry = baseline.run.requests[position]
+    return hints_of(entry).block_s == 0 and accumulates(entry)
+
+
+def _run_with_skipped_delay(
+    runner: Runner, baseline: Baseline, trial: Trial, patience_s: float
+) -> tuple[Observation, Verdict]:
+    """Runs a trial with a shorter delay, during which the cluster's clock advances by the rest, if it can."""
+    fault, _, _ = trial.rule.rpartition("=")
+    short_rule = Rule.parse(f"{fault}={trial.delay_s - trial.skipped_s:g}s")
+    runner.cluster.advance_at_hit_s = trial.skipped_s
+    try:
+        run = _run(runner, baseline, short_rule, patience_s)
+        has_advanced = not runner.cluster.advance_at_hit_s
+    finally:
+        runner.cluster.advance_at_hit_s = 0.0
+    if not has_advanced:
+        return run, Verdict("not-reached")
+    return run, classify(short_rule, run, baseline.run, trial.skipped_s)
+
+
+def _is_confirmed(
+    runner: Runner, settings: Settings, baseline: Baseline, rule: Rule, verdict: Verdict, confirmations: int
+) -> bool:
+    """Returns whether the test passes without the rule, and then repeats the outcome with it `confirmations` times."""
+    # A write that was applied twice is a defect even if the test has also begun to fail for another reason.
+    if not verdict.was_applied_twice:
+        limit_s = baseline.run.duration_s + settings.hang_after_s
+        without_rule = runner.run(baseline.target, "", limit_s, forks=baseline.forks)
+        if without_rule.status != "passed":
+            return False
+    patience_s = settings.hang_after_s
+    if verdict.outcome == "hang":
+        patience_s *= KNOWN_HANG_FACTOR
+    for _ in range(confirmations):
+        repeat = _run(runner, baseline, rule, patience_s)
+        if classify(rule, repeat, baseline.run).outcome != verdict.outcome:
+            return False
+    return True
+
+
+def _describe_rerun(settings: Settings, baseline: Baseline, rule: Rule, run: Observation, verdict: Verdict) -> Rerun:
     rerun = Rerun(
-        test=target.name,
-        rule=trial.rule,
+        test=baseline.target.name,
+        rule=rule.text,
         outcome=verdict.outcome,
-        replay=replay_words(settings.cluster_options, target, trial.rule),
+        replay=replay_words(settings.cluster_options, baseline.target, rule.text),
         duration_s=run.duration_s,
         was_retried=verdict.was_retried,
         was_applied_twice=verdict.was_applied_twice,
+        waits_without_limit=verdict.waits_without_limit,
+        doubt=verdict.doubt,
     )
+    position = find_faulted_position(rule, baseline.run)
+    if position is not None and (caller := baseline.run.callers.get(position)):
+        rerun.function = caller.function
+        rerun.function_location = caller.location
+    is_reported = rerun.is_finding or rerun.is_warning or rerun.outcome == "suspicion"
     if failure := run.failure:
         if run.exit_message:
             failure = failure_of_command(run.output, run.exit_message, baseline.run.output)
         rerun.message = failure.message
         rerun.location = failure.location
-        rerun.output = failure.output if rerun.is_finding else ""
-    if rerun.is_finding or (rerun.was_applied_twice and rerun.outcome == "tolerated"):
+        rerun.output = failure.output if is_reported else ""
+    if is_reported:
         rerun.requests = _requests_around_fault(run.requests)
     return rerun
-
-
-def _is_confirmed(
-    runner: Runner, baseline: Baseline, trial: Trial, outcome: str, limit_s: float, confirmations: int
-) -> bool:
-    """Returns whether the test passes without the rule, and then repeats `outcome` with it `confirmations` times."""
-    without_rule = runner.run(baseline.target, "", limit_s, forks=baseline.forks)
-    if without_rule.status != "passed":
-        return False
-    rule = Rule.parse(trial.rule)
-    for _ in range(confirmations):
-        repeat = runner.run(baseline.target, trial.rule, limit_s, forks=baseline.forks)
-        if classify(rule, repeat, baseline.run).outcome != outcome:
-            return False
-    return True
 
 
 def replay_words(options: Mapping[str, Any], target: Target, rule: str) -> list[str]:
@@ -124,7 +191,7 @@ def cluster_words(options: Mapping[str, Any]) -> list[str]:
 def _is_worth_showing(entry: LogEntry) -> bool:
     """Returns False for a handshake, a heartbeat, or a command that is only queued for a transaction."""
     is_write = entry.access == "write" and entry.outcome != RECEIVED
-    return is_write or bool(entry.fault or hints_of(entry).worthwhile_kinds)
+    return is_write or bool(entry.fault) or is_significant(entry)
 
 
 def _at_time_of_event(entry: LogEntry) -> LogEntry:

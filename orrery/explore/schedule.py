@@ -3,18 +3,20 @@
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from orrery.explore.trial import Trial
+from orrery.explore.trial import Stage, Trial
 
 TIME_SLICE_S = 10.0
 """The time spent on a test's reruns that postpones its other trials as much as one earlier try of their combination."""
 EQUAL_FINDINGS_MAX = 3
 """The number of a test's findings on one line after which its other trials follow those of all other tests."""
+_EARLIER_TRIES = {Stage.UNLIMITED_WAIT: 2, Stage.DELAY: 3}
+"""The number of tries that each combination of the fast stages gets before a slow stage starts."""
 
 
 class Schedule:
-    """The trials that have not started. Untried combinations go first; among them writes, then faults that are new
-    for the operation, and then those without a delay, which take the least time. A test yields to the others as
-    its reruns use up time, so that a slow one does not take the whole budget.
+    """The trials that have not started. Untried combinations go first; among them the earlier stages, then writes,
+    and then faults that are new for the operation. A test yields to the others as its reruns use up time, so that a
+    slow one does not take the whole budget.
     """
 
     def __init__(self) -> None:
@@ -67,10 +69,10 @@ class Schedule:
     def _rank_test(self, trial: Trial) -> tuple[bool, int]:
         return trial.test in self._postponed, int(self._spent_s[trial.test] / TIME_SLICE_S)
 
-    def _rank(self, trial: Trial) -> tuple[bool, int, bool, int, bool]:
+    def _rank(self, trial: Trial) -> tuple[bool, int, Stage, bool, int]:
         is_postponed, slices = self._rank_test(trial)
-        tries = self._started[trial.combination] + slices
-        return is_postponed, tries, not trial.is_write, self._started[_without_resource(trial)], trial.delay_s > 0
+        tries = self._started[trial.combination] + slices + _EARLIER_TRIES.get(trial.stage, 0)
+        return is_postponed, tries, trial.stage, not trial.is_write, self._started[_without_resource(trial)]
 
 
 def _without_resource(trial: Trial) -> tuple[str, ...]:

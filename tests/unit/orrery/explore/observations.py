@@ -17,6 +17,8 @@ def request(
     expiry_s: float = 0.0,
     has_effects: bool = True,
     is_in_transaction: bool = False,
+    identity: str = "",
+    block_s: float | None = None,
     **fields: Any,
 ) -> LogEntry:
     """Returns the entry of a write that is named as `PROTOCOL:OPERATION[:RESOURCE]`."""
@@ -29,6 +31,8 @@ def request(
         expiry_s=expiry_s,
         has_effects=has_effects,
         is_in_transaction=is_in_transaction,
+        identity=identity,
+        block_s=block_s,
     )
     empty: dict[str, Any] = dict.fromkeys(("node", "connection", "user", "code", "denial", "message", "trace_id"), "")
     usual = {"time": 0.0, "access": "write", "outcome": "ok", "status": 0, "duration_s": 0.001}

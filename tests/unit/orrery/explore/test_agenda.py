@@ -1,9 +1,12 @@
+from dataclasses import replace
+from types import SimpleNamespace
+
 import pytest
 
 from cluster.pipeline.faults.rule import KINDS
 from orrery.explore import agenda as reasons
 from orrery.explore.agenda import Agenda, BaselineTask, TrialTask
-from orrery.explore.observation import Observation, Target
+from orrery.explore.observation import Caller, Observation, Target
 from orrery.explore.planning import plan
 from orrery.explore.reruns import Baseline, run_baseline, run_trial
 from orrery.explore.results import Exploration
@@ -21,8 +24,14 @@ FAILS = failing(request("redis:INCR:a", fault="drop-response", message="a value"
 class ScriptedRunner:
     def __init__(self, *runs: Observation) -> None:
         self.runs = list(runs)
+        self.calls = []
+        self.cluster = SimpleNamespace(advance_at_hit_s=0.0)
+        self.can_advance = True
 
     def run(self, target, rule, limit_s, *, forks, is_baseline=False):
+        self.calls.append((rule, limit_s, self.cluster.advance_at_hit_s))
+        if self.can_advance:
+            self.cluster.advance_at_hit_s = 0.0
         return self.runs.pop(0)
 
 
@@ -39,7 +48,7 @@ def test_a_failure_is_confirmed_without_and_with_the_rule(runs, outcome):
 
 
 def test_a_flaky_rerun_raises_the_number_of_confirmations():
-    agenda = Agenda(Exploration(command=[]), KINDS)
+    agenda = Agenda(Exploration(command=[]), SETTINGS)
     run = passing(request("redis:INCR:a"), request("redis:INCR:b"))
     agenda.add_test(TARGET, run)
     agenda.add_baseline(agenda.take(), Baseline(TARGET, run, forks=True))
@@ -48,7 +57,7 @@ def test_a_flaky_rerun_raises_the_number_of_confirmations():
 
 
 def test_a_trial_starts_before_other_tests_with_the_same_requests_run_alone():
-    agenda = Agenda(Exploration(command=[]), KINDS)
+    agenda = Agenda(Exploration(command=[]), SETTINGS)
     for target in TARGET, Target("other", ()):
         agenda.add_test(target, PASSES)
     agenda.add_baseline(agenda.take(), Baseline(TARGET, PASSES, forks=True))
@@ -61,7 +70,7 @@ def test_a_test_that_fails_in_a_fork_gets_a_new_process():
 
 
 def test_a_test_is_planned_again_from_its_run_alone():
-    agenda = Agenda(exploration := Exploration(command=[]), KINDS)
+    agenda = Agenda(exploration := Exploration(command=[]), SETTINGS)
     agenda.add_test(TARGET, passing(request("redis:INCR:job:abc")))
     task = agenda.take()
     assert isinstance(task, BaselineTask)
@@ -78,18 +87,19 @@ def test_a_test_is_planned_again_from_its_run_alone():
         (FAILS, None, reasons.FAILS),
         (passing(), None, reasons.NO_REQUESTS),
         (passing(request("redis:PING", worthwhile=())), None, reasons.NO_FAULTS),
-        (None, passing(), reasons.NOT_SELECTED),
+        (None, passing(), reasons.NO_REQUESTS),
         (PASSES, FAILS, reasons.NEEDS_OTHERS),
         (PASSES, passing(), reasons.NO_REQUESTS_ALONE),
     ],
 )
 def test_each_test_that_is_not_explored_has_a_reason(first, alone, reason):
-    agenda = Agenda(exploration := Exploration(command=[]), KINDS)
+    agenda = Agenda(exploration := Exploration(command=[]), SETTINGS)
     agenda.add_test(TARGET, first)
     if alone is not None:
         agenda.add_baseline(agenda.take(), Baseline(TARGET, alone, forks=True))
     assert (exploration.skipped_tests, agenda.unexplored) == ({TARGET.name: reason}, 0)
     assert exploration.failing_tests == [TARGET.name] * (reason == reasons.FAILS)
+    assert bool(exploration.incomplete_tests) == (reason in (reasons.NEEDS_OTHERS, reasons.NO_REQUESTS_ALONE))
 
 
 def test_a_finding_lists_the_end_of_a_stream_after_its_messages():
@@ -101,7 +111,7 @@ def test_a_finding_lists_the_end_of_a_stream_after_its_messages():
 
 
 def test_a_trial_starts_before_all_tests_of_a_junit_file_have_run_alone():
-    agenda = Agenda(Exploration(command=[]), KINDS)
+    agenda = Agenda(Exploration(command=[]), SETTINGS)
     tasks = []
     for name in "abc":
         agenda.add_test(Target(name, ()), None)
@@ -110,3 +120,81 @@ def test_a_trial_starts_before_all_tests_of_a_junit_file_have_run_alone():
         if isinstance(task, BaselineTask):
             agenda.add_baseline(task, Baseline(task.target, PASSES, forks=True))
     assert tasks == [BaselineTask, BaselineTask, TrialTask] * 3
+
+
+def rerun_of(runner, baseline):
+    (trial,) = plan(TARGET.name, baseline, baseline)
+    return run_trial(runner, SETTINGS, Baseline(TARGET, baseline, forks=True), trial)
+
+
+def test_a_suspicion_is_not_confirmed_and_names_the_caller():
+    baseline = replace(PASSES, callers={0: Caller("Shop.count", "shop.py:3")})
+    rerun = rerun_of(ScriptedRunner(failing(*FAILS.requests, errors=["KeyError: "])), baseline)
+    assert (rerun.outcome, rerun.function, rerun.function_location) == ("suspicion", "Shop.count", "shop.py:3")
+    assert rerun.requests
+
+
+@pytest.mark.parametrize(("block_s", "limits_s"), [(None, [30, 30, 7.5]), (0, [7.5, 30, 7.5])])
+def test_a_known_hang_gets_a_shorter_limit(block_s, limits_s):
+    baseline = passing(request("redis:BLPOP:a", is_idempotent=False, block_s=block_s))
+    lost = request("redis:BLPOP:a", is_idempotent=False, fault="drop-response")
+    hang = failing(lost, errors=[], status="hang")
+    runner = ScriptedRunner(hang, baseline, hang)
+    assert rerun_of(runner, baseline).outcome == "hang"
+    assert [limit_s for _, limit_s, _ in runner.calls] == limits_s
+
+
+@pytest.mark.parametrize(
+    ("can_advance", "is_overtaken", "runs"), [(True, False, 1), (False, False, 2), (True, True, 2)]
+)
+def test_a_delay_runs_in_real_time_only_if_the_clock_cannot_settle_it(can_advance, is_overtaken, runs):
+    baseline = passing(request("redis:SET:lock", ("delay-response",), expiry_s=5))
+    delayed = request("redis:SET:lock", ("delay-response",), expiry_s=5, fault="delay-response=1s")
+    others = [request("redis:DEL:lock", time=0.5)] * is_overtaken
+    runner = ScriptedRunner(failing(delayed, *others, errors=["AssertionError: "], ended=1.1), passing(delayed))
+    runner.can_advance = can_advance
+    rerun = rerun_of(runner, baseline)
+    expected = [("redis:SET:lock#1 delay-response=1s", 31, 5), ("redis:SET:lock#1 delay-response=6s", 36, 0)]
+    assert runner.calls == expected[:runs]
+    assert (rerun.rule, rerun.is_finding) == ("redis:SET:lock#1 delay-response=6s", False)
+
+
+def take_rules(agenda, run):
+    rules = []
+    while task := agenda.take():
+        if isinstance(task, BaselineTask):
+            agenda.add_baseline(task, Baseline(task.target, run, forks=True))
+        else:
+            rules.append((task.trial.test, task.trial.rule))
+    return rules
+
+
+def test_only_the_first_test_waits_out_a_silence():
+    run = passing(request("redis:INCR:a", ("silence",)))
+    agenda = Agenda(exploration := Exploration(command=[]), SETTINGS)
+    for name in "ab":
+        agenda.add_test(Target(name, ()), run)
+    assert take_rules(agenda, run) == [("a", "redis:INCR:a#1 silence")]
+    assert not exploration.incomplete_tests
+
+
+def test_only_plans_one_rule():
+    run = passing(request("redis:INCR:a"), request("redis:INCR:b"))
+    agenda = Agenda(Exploration(command=[]), replace(SETTINGS, only_rule="redis:INCR:b#1 drop-response"))
+    agenda.add_test(TARGET, run)
+    assert take_rules(agenda, run) == [(TARGET.name, "redis:INCR:b#1 drop-response")]
+
+
+@pytest.mark.parametrize(
+    ("requests", "reason"),
+    [
+        ([request(f"redis:SET:{'x' * length}") for length in range(1, 34)], "only 32 of its distinct redis:SET"),
+        (PASSES.requests * 20_000, "only its first 20,000 requests"),
+    ],
+)
+def test_a_plan_that_was_cut_short_is_recorded(requests, reason):
+    agenda = Agenda(exploration := Exploration(command=[]), SETTINGS)
+    agenda.add_test(TARGET, passing(*requests))
+    take_rules(agenda, passing(*requests))
+    (recorded,) = exploration.incomplete_tests[TARGET.name]
+    assert recorded.startswith(reason)

@@ -1,12 +1,13 @@
 import pytest
 
 from cluster.pipeline.faults.rule import Rule
+from orrery.explore import classification
 from orrery.explore.classification import classify
 from orrery.explore.command_output import failure_of_command, failure_of_hang
 from orrery.explore.observation import Observation
 from tests.unit.orrery.explore.observations import error, failing, passing, request
 
-KINDS = ("drop-response", "error", "delay", "stale", "partial")
+KINDS = ("drop-response", "error", "delay", "stale", "partial", "silence", "outage")
 ASSERTION = "AssertionError: assert 20 == 10"
 
 
@@ -25,24 +26,28 @@ def test_a_run_without_a_hit_is_never_a_finding():
 
 def test_a_retried_write_is_applied_twice_unless_it_is_idempotent_or_usual():
     lost = write(fault="drop-response")
-    assert verdict("drop-response", passing(lost, write())) == ("tolerated", True, True)
-    assert verdict("drop-response", passing(lost, write()), passing(write(), write())) == ("tolerated", False, False)
-    assert verdict("drop-response", passing(lost, write(is_applied=False))) == ("tolerated", True, False)
+    assert verdict("drop-response", passing(lost, write()))[:3] == ("tolerated", True, True)
+    assert verdict("drop-response", passing(lost, write()), passing(write(), write()))[:3] == (
+        "tolerated",
+        False,
+        False,
+    )
+    assert verdict("drop-response", passing(lost, write(is_applied=False)))[:3] == ("tolerated", True, False)
     idempotent = write(fault="drop-response", is_idempotent=True)
-    assert verdict("drop-response", passing(idempotent, write())) == ("tolerated", True, False)
+    assert verdict("drop-response", passing(idempotent, write()))[:3] == ("tolerated", True, False)
 
 
 def test_repeating_the_failed_part_of_a_batch_applies_nothing_twice():
-    assert verdict("partial", passing(write(fault="partial"), write())) == ("tolerated", True, False)
+    assert verdict("partial", passing(write(fault="partial"), write()))[:3] == ("tolerated", True, False)
 
 
 def test_a_retry_is_recognized_in_a_test_that_fails_before_its_later_requests():
     read = request("dynamodb:GetItem:accounts")
     run = failing(write(fault="drop-response"), write(), read, errors=[ASSERTION])
-    assert verdict("drop-response", run, passing(write(), read, write(), read)) == ("wrong-result", True, True)
+    assert verdict("drop-response", run, passing(write(), read, write(), read))[:3] == ("wrong-result", True, True)
     empty_poll = write(worthwhile=(), is_idempotent=True)
     run = failing(write(fault="drop-response"), empty_poll, errors=[ASSERTION])
-    assert verdict("drop-response", run, passing(write(), read, empty_poll)) == ("wrong-result", True, False)
+    assert verdict("drop-response", run, passing(write(), read, empty_poll))[:3] == ("wrong-result", True, False)
 
 
 @pytest.mark.parametrize(
@@ -55,12 +60,12 @@ def test_a_retry_is_recognized_in_a_test_that_fails_before_its_later_requests():
         (["AssertionError: assert 500 == 400"], "wrong-result"),
         (["AssertionError: assert connection.count == 1"], "wrong-result"),
         (["Failed: DID NOT RAISE <class 'ConnectionError'>"], "wrong-result"),
-        (["TimeoutError: the job did not finish"], "wrong-result"),
-        (["KeyError: 'Item'"], "wrong-result"),
+        (["TimeoutError: the job did not finish"], "suspicion"),
+        (["KeyError: 'Item'"], "suspicion"),
         (["EndOfStream: "], "surfaced"),
         (["BrokenResourceError: "], "surfaced"),
         (["StreamClosedError,OSError: Stream is closed"], "surfaced"),
-        (["ClosedResourceError: "], "wrong-result"),
+        (["ClosedResourceError: "], "suspicion"),
     ],
 )
 def test_a_transport_error_has_surfaced(errors, outcome):
@@ -75,7 +80,7 @@ def test_a_transport_error_has_surfaced(errors, outcome):
         ("READONLY", "READONLY You can't write against it.", "Error: You can't write against it.", "surfaced"),
         ("SlowDown", "", "ClientError: An error occurred (503) when calling HeadObject", "surfaced"),
         ("BUSY", "", "AssertionError: assert 'busy' == 'idle'", "wrong-result"),
-        ("SlowDown", "", "ClientError: An error occurred (NoSuchKey)", "wrong-result"),
+        ("SlowDown", "", "ClientError: An error occurred (NoSuchKey)", "suspicion"),
     ],
 )
 def test_an_injected_error_has_surfaced(code, message, text, outcome):
@@ -109,8 +114,6 @@ def test_a_delay_is_a_finding_only_if_another_request_overtook_it():
     other = request("dynamodb:PutItem:accounts", time=1.1)
     assert verdict("delay=2s", failing(late, other, errors=[ASSERTION], ended=2.1)).outcome == "wrong-result"
     assert verdict("delay=2s", failing(late, errors=[ASSERTION], ended=2.1)).outcome == "surfaced"
-    timed = failing(late, other, errors=[ASSERTION], source="assert elapsed < 1", ended=2.1)
-    assert verdict("delay=2s", timed).outcome == "surfaced"
     assert verdict("delay=2s", failing(late, other, errors=["ReadTimeoutError: "], ended=2.1)).outcome == "surfaced"
 
 
@@ -122,7 +125,8 @@ def test_a_test_that_ends_during_the_delay_is_a_finding_only_after_a_retry():
 
 
 @pytest.mark.parametrize(
-    ("line", "outcome"), [("    shop_test.go:12: EOF", "surfaced"), ("    shop_test.go:12: got 2", "wrong-result")]
+    ("line", "outcome"),
+    [("    shop_test.go:12: EOF", "surfaced"), ("    shop_test.go:12: got 2, want 1", "wrong-result")],
 )
 def test_a_commands_new_lines_of_output_decide(line, outcome):
     usual = "=== RUN TestReportsConnectionError\n"
@@ -169,21 +173,123 @@ LOGGED = "10:16:22 ERROR polling has stopped\nJedisConnectionException: Unexpect
 
 
 @pytest.mark.parametrize(
-    ("output", "has_effects", "outcome"),
+    ("output", "outcome"),
     [
-        (LOGGED + "java.lang.AssertionError: Triggered tasks count", True, "wrong-result"),
-        (LOGGED + "org.opentest4j.AssertionFailedError: expected: <1> but was: <0>", True, "wrong-result"),
-        ("save: EOF\n--- FAIL: TestA\n    a_test.go:7: got 2, want 1", True, "wrong-result"),
-        (LOGGED + "java.lang.AssertionError: Triggered tasks count", False, "surfaced"),
-        (LOGGED + "java.lang.AssertionError: failed\nCaused by: JedisConnectionException", True, "surfaced"),
-        (LOGGED + "java.lang.AssertionError: expected:<200> but was:<500>", True, "surfaced"),
-        (LOGGED + "StorageException: cannot save", True, "surfaced"),
-        ('Exception in thread "a" JedisConnectionException\njava.lang.AssertionError: count', True, "surfaced"),
-        ("ConnectionError\nDuring handling of the above exception\nAssertionError: failed", True, "surfaced"),
-        ("save: EOF\n    a_test.go:7: unexpected error: cannot save", True, "surfaced"),
-        ("    a_test.go:5: save: EOF\n    a_test.go:7: got 0, want 1", True, "surfaced"),
+        ("java.lang.AssertionError: Triggered tasks count", "wrong-result"),
+        (LOGGED + "java.lang.AssertionError: Triggered tasks count", "suspicion"),
+        (LOGGED + "StorageException: cannot save", "surfaced"),
+        ("a_test.go:7: want no error, got EOF", "surfaced"),
+        ("AbortError: Command aborted due to connection close", "surfaced"),
+        ("StorageException: cannot save", "suspicion"),
     ],
 )
-def test_a_write_that_a_command_has_only_logged_is_a_finding(output, has_effects, outcome):
-    run = failing(write(fault="drop-response", has_effects=has_effects), errors=[], output=output)
+def test_a_commands_output_gives_a_finding_only_for_an_assertion_without_the_error(output, outcome):
+    run = passing(write(fault="drop-response"), status="failed", failure=failure_of_command(output, ""), output=output)
     assert verdict("drop-response", run).outcome == outcome
+
+
+def hanging(*requests):
+    return passing(*requests, status="hang", failure=failure_of_hang(30, ""), ended=30.0)
+
+
+def test_a_script_that_is_repeated_in_full_is_applied_twice_and_another_script_is_no_retry():
+    def script(operation, identity, **fields):
+        return request(f"redis:{operation}:a", is_idempotent=False, identity=identity, **fields)
+
+    rule = Rule.parse("redis:EVALSHA:a#1 drop-response")
+    lost = script("EVALSHA", "one", fault="drop-response")
+    baseline = passing(script("EVALSHA", "one"))
+    assert classify(rule, passing(lost, script("EVAL", "one")), baseline).was_applied_twice
+    assert not classify(rule, passing(lost, script("EVALSHA", "two")), baseline).was_retried
+
+
+def test_any_error_is_a_finding_after_the_retry_of_an_applied_write():
+    run = failing(write(fault="drop-response", is_idempotent=True), write(), errors=["LockNotOwnedError: "])
+    assert verdict("drop-response", run).outcome == "wrong-result"
+
+
+@pytest.mark.parametrize(
+    ("has_effects", "logged", "doubt"),
+    [(False, ["ConnectionError: "], classification.LOGGED), (False, [], ""), (True, ["ConnectionError: "], "")],
+)
+def test_a_logged_error_excuses_only_a_read(has_effects, logged, doubt):
+    run = failing(write(fault="drop-response", is_idempotent=True, has_effects=has_effects), errors=[ASSERTION])
+    run.failure.logged = [error(text) for text in logged]
+    result = verdict("drop-response", run, passing(write(has_effects=has_effects)))
+    assert (result.outcome, result.doubt) == ("suspicion" if doubt else "wrong-result", doubt)
+
+
+POLLS = [request("dynamodb:Query:jobs", access="read")] * 3
+
+
+@pytest.mark.parametrize(
+    ("earlier", "doubt"),
+    [([], ""), (POLLS, classification.NOT_AWAITED), ([*POLLS, request("sqs:DeleteMessage:jobs")], "")],
+)
+def test_a_worker_may_repeat_a_failed_write_unless_the_work_is_half_done(earlier, doubt):
+    failed = write(fault="error", is_applied=False)
+    baseline = passing(*earlier, write())
+    assert verdict("error", failing(*earlier, failed, errors=[ASSERTION]), baseline).doubt == doubt
+    assert verdict("error", hanging(*earlier, failed), baseline).doubt == doubt
+
+
+@pytest.mark.parametrize(
+    ("pause_s", "earlier", "is_idempotent", "outcome"),
+    [
+        (0.8, POLLS, True, "suspicion"),
+        (0.8, [request("redis:SET:a", expiry_s=1)], True, "suspicion"),
+        (0.8, POLLS, False, "wrong-result"),
+        (0.8, [], True, "wrong-result"),
+        (0.01, POLLS, True, "wrong-result"),
+    ],
+)
+def test_a_pause_before_a_harmless_retry_can_upset_a_tests_timing(pause_s, earlier, is_idempotent, outcome):
+    lost = write(fault="drop-response", is_idempotent=is_idempotent)
+    run = failing(*earlier, lost, write(time=pause_s), errors=[ASSERTION])
+    assert verdict("drop-response", run, passing(*earlier, write())).outcome == outcome
+
+
+def test_a_delay_that_exceeds_the_tests_own_limit_shows_a_missing_timeout():
+    run = failing(write(fault="delay=2s"), errors=[ASSERTION], source="assert elapsed < 1", ended=2.1)
+    assert verdict("delay=2s", run).outcome == "wrong-result"
+
+
+@pytest.mark.parametrize(
+    ("baseline", "outcome"),
+    [
+        (passing(write()), "tolerated"),
+        (passing(write(block_s=0)), "tolerated"),
+        (passing(write(block_s=1)), "hang"),
+        (passing(write(), limits_duration=True), "hang"),
+    ],
+)
+def test_an_unlimited_wait_is_a_finding_only_against_a_stated_limit(baseline, outcome):
+    result = verdict("silence", hanging(write(fault="silence")), baseline)
+    assert (result.outcome, result.waits_without_limit) == (outcome, True)
+
+
+def test_an_outage_is_an_unlimited_wait_only_while_the_client_retries():
+    def attempts(*times):
+        return [write(fault="outage", is_applied=False, time=time) for time in times]
+
+    limited = passing(write(), limits_duration=True)
+    assert verdict("outage", hanging(*attempts(0, 29)), limited).outcome == "hang"
+    assert verdict("outage", hanging(*attempts(0, 29))).outcome == "tolerated"
+    assert (
+        verdict("outage", hanging(*attempts(0, 29)), passing(*POLLS, write(), limits_duration=True))[0] == "tolerated"
+    )
+    assert not verdict("outage", hanging(*attempts(0, 1))).waits_without_limit
+    assert verdict("outage", failing(*attempts(0, 1), errors=[ASSERTION])).outcome == "wrong-result"
+
+
+@pytest.mark.parametrize(
+    ("fault", "requests", "doubt"),
+    [
+        ("delay=2s", [write(fault="delay=2s")], classification.UNKNOWN_HANG),
+        ("error", [write(fault="error", is_applied=False), write()], classification.UNKNOWN_HANG),
+        ("drop-response", [write(fault="drop-response", expiry_s=60)], classification.EXPIRY_PENDING),
+    ],
+)
+def test_a_hang_without_a_known_cause_is_a_suspicion(fault, requests, doubt):
+    result = verdict(fault, hanging(*requests))
+    assert (result.outcome, result.doubt) == ("suspicion", doubt)

@@ -6,9 +6,10 @@ from hypothesis import strategies as st
 
 from cluster.pipeline.faults.rule import Rule
 from orrery.explore.names import NamePatterns
-from orrery.explore.observation import Observation
-from orrery.explore.planning import plan
+from orrery.explore.observation import Caller, Observation
+from orrery.explore.planning import list_truncated_operations, plan
 from orrery.explore.schedule import Schedule
+from orrery.explore.trial import Trial
 from tests.unit.orrery.explore.observations import passing, request
 
 
@@ -52,6 +53,39 @@ def test_a_loop_is_collapsed_but_two_numbered_names_are_not():
 def test_a_loop_over_words_is_limited():
     loop = passing(*(request(f"redis:SET:{'x' * length}") for length in range(1, 100)))
     assert len(rules(loop, loop)) == 32
+    assert list_truncated_operations(loop, loop) == ["redis:SET"]
+
+
+def test_each_statement_on_one_table_gets_its_faults():
+    run = passing(*(request("postgres:UPDATE:t", identity=identity) for identity in "aab"))
+    assert rules(run) == ["postgres:UPDATE:t#1 drop-response", "postgres:UPDATE:t#3 drop-response"]
+    run.callers = {1: Caller("complete", "worker.py:9")}
+    assert len(rules(run)) == 3
+
+
+def test_unlimited_waits_are_planned_once_for_each_protocol_and_for_each_special_request():
+    kinds = ("silence", "outage", "kill-client")
+    run = passing(
+        request("redis:SET:a", kinds),
+        request("redis:SET:b", kinds),
+        request("redis:BLPOP:jobs", ("silence",), block_s=1, has_effects=False),
+        request("s3:GetObject:a", kinds, has_effects=False),
+        request("s3:PutObject:a", kinds),
+    )
+    assert rules(run) == [
+        "redis:SET:a#1 silence",
+        "redis:SET:a#1 outage",
+        "redis:BLPOP:jobs#1 silence",
+        "s3:GetObject:a#1 silence",
+        "s3:GetObject:a#1 outage",
+        "s3:PutObject:a#1 outage",
+    ]
+
+
+@pytest.mark.parametrize(("expiry_s", "delay_s", "skipped_s"), [(0, 6, 0), (5, 6, 5), (30, 31, 25), (3600, 6, 0)])
+def test_the_clock_replaces_the_part_of_a_delayed_response_that_outlasts_an_expiry(expiry_s, delay_s, skipped_s):
+    (trial,) = plan("test", passing(request("redis:SET:lock", ("delay-response",), expiry_s=expiry_s)), None)
+    assert (trial.delay_s, trial.skipped_s) == (delay_s, skipped_s)
 
 
 def test_the_tests_own_requests_are_counted_but_get_faults_only_if_there_are_no_others():
@@ -109,16 +143,21 @@ def test_a_delay_outlasts_the_expiries_so_far(expiries, delay):
     assert rules(passing(*earlier, request("s3:PutObject:b", ("delay",)), later)) == [f"s3:PutObject:b#1 delay={delay}"]
 
 
-def test_untried_combinations_and_writes_go_first():
-    run = passing(request("redis:GET:a", access="read"), request("redis:SET:a", ("delay", "error")))
+def test_retried_writes_go_first_then_crashes_and_delays_last():
+    run = passing(
+        request("redis:GET:a", access="read"), request("redis:SET:a", ("delay", "error", "drop-response", "silence"))
+    )
     schedule = Schedule()
     order = []
-    schedule.add([*plan("one", run, run), *plan("two", run, run)])
+    for test in ("one", "two"):
+        crash = Trial(test, "crash", ("redis", "SET", "a", "crash"), True, 0.0, "crash")
+        schedule.add([crash, *plan(test, run, run)])
     while trial := schedule.peek():
         schedule.start(trial)
         order.append((trial.test, trial.rule))
-    expected = ["redis:SET:a#1 error", "redis:SET:a#1 delay=6s", "redis:GET:a#1 drop-response"]
-    assert order == [(test, rule) for test in ("one", "two") for rule in expected]
+    fast = ["redis:SET:a#1 drop-response", "crash", "redis:SET:a#1 error", "redis:GET:a#1 drop-response"]
+    assert order[:8] == [(test, rule) for test in ("one", "two") for rule in fast]
+    assert [rule.split()[1] for _, rule in order[8:]] == ["silence", "silence", "delay=6s", "delay=6s"]
 
 
 def test_a_slow_test_yields_to_the_others():

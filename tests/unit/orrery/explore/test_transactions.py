@@ -52,7 +52,7 @@ def finding(rule, *requests, test="test", **fields):
 )
 def test_only_a_committed_transaction_is_applied_twice(rule, first_attempt, was_applied_twice):
     run = passing(BEGIN, *first_attempt, BEGIN, insert(), commit())
-    assert verdict(rule, run) == ("tolerated", True, was_applied_twice)
+    assert verdict(rule, run)[:3] == ("tolerated", True, was_applied_twice)
 
 
 def test_a_logged_write_in_a_transaction_is_a_finding():

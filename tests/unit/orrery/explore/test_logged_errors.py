@@ -1,62 +1,11 @@
-"""Tests the rule for a failed read that the application has logged."""
+"""Tests the recording of the exceptions that the application logs."""
 
 import logging
 import os
 import sys
 from types import SimpleNamespace
 
-import pytest
-
-from cluster.pipeline.faults.rule import Rule
-from orrery.explore.classification import classify
 from orrery.explore.pytest_plugin.logged_errors import record_logged_errors
-from tests.unit.orrery.explore.observations import error, failing, passing, request
-
-SCRIPT = request("redis:EVALSHA:a", has_effects=False)
-WRITING_SCRIPT = request("redis:EVALSHA:a")
-FAULTED = request("redis:EVALSHA:a", has_effects=False, fault="drop-response")
-READ = request("redis:GET:a", access="read")
-WRITE = request("redis:SET:a")
-OTHER = request("redis:SADD:b")
-PUT = request("dynamodb:PutItem:t")
-ACK = request("redis:XACK:s")
-
-
-def outcome(requests, usual, logged="ConnectionError: closed", **fields):
-    run = failing(*requests, errors=["AssertionError: "], **fields)
-    run.failure.logged = [error(logged)]
-    return classify(Rule.parse("redis:EVALSHA:a#1 drop-response"), run, passing(*usual)).outcome
-
-
-@pytest.mark.parametrize(
-    ("requests", "usual"),
-    [
-        pytest.param([FAULTED], [SCRIPT], id="default value"),
-        pytest.param([WRITE, FAULTED, READ], [WRITE, SCRIPT, OTHER, READ], id="postponed work"),
-        pytest.param([FAULTED, WRITING_SCRIPT], [SCRIPT, WRITING_SCRIPT], id="release of a lock"),
-        pytest.param([PUT, FAULTED], [PUT, SCRIPT], id="complete work"),
-    ],
-)
-def test_a_logged_read_with_a_harmless_fallback_has_surfaced(requests, usual):
-    assert outcome(requests, usual) == "surfaced"
-    assert outcome(requests, usual, logged="KeyError: 'a'") == "wrong-result"
-    assert outcome(requests, usual, status="hang") == "hang"
-
-
-@pytest.mark.parametrize(
-    ("requests", "usual"),
-    [
-        pytest.param([FAULTED], [WRITING_SCRIPT], id="swallowed write"),
-        pytest.param([FAULTED, SCRIPT], [SCRIPT], id="retry"),
-        pytest.param([FAULTED, OTHER], [SCRIPT], id="fail-open"),
-        pytest.param([OTHER, FAULTED, OTHER], [OTHER, SCRIPT], id="repeated write"),
-        pytest.param([FAULTED, WRITE, READ], [SCRIPT, WRITE, READ], id="lost update"),
-        pytest.param([PUT, FAULTED], [PUT, SCRIPT, OTHER], id="dual write"),
-        pytest.param([ACK, FAULTED], [ACK, SCRIPT, OTHER], id="early acknowledgement"),
-    ],
-)
-def test_a_logged_error_with_other_effects_is_a_finding(requests, usual):
-    assert outcome(requests, usual) == "wrong-result"
 
 
 def log_while_handling(log, message):

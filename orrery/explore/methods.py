@@ -1,0 +1,48 @@
+"""Selects the planner and the runner of each method."""
+
+from cluster.pipeline.faults.rule import KINDS
+from orrery.explore.job import Job
+from orrery.explore.job_cluster import REQUESTS_MAX
+from orrery.explore.observation import Observation, Target
+from orrery.explore.planning import RESOURCES_PER_OPERATION_MAX, list_truncated_operations, plan
+from orrery.explore.reruns import Baseline, run_trial
+from orrery.explore.results import Rerun
+from orrery.explore.settings import Settings
+from orrery.explore.trial import Trial
+
+CRASH = "crash"
+INTERRUPT = "interrupt"
+"""The name of the method `error` in `--faults`, where `error` is the request fault."""
+RACE = "race"
+DEFAULT_FAULTS = (*KINDS, CRASH, INTERRUPT)
+FAULTS = (*DEFAULT_FAULTS, RACE)
+"""The names that `--faults` accepts."""
+
+
+def plan_trials(target: Target, run: Observation, other: Observation | None, settings: Settings) -> list[Trial]:
+    """Returns the trials that the settings select. `other` is another run of the test, if there is one."""
+    trials = plan(target.name, run, other, settings.kinds)
+    if settings.only_rule:
+        return [trial for trial in trials if trial.rule == settings.only_rule]
+    return trials
+
+
+def list_omissions(target: Target, run: Observation, other: Observation | None, settings: Settings) -> list[str]:
+    """Returns the reasons that a test's trials cover less than the settings ask for."""
+    if settings.only_rule:
+        return []
+    reasons = []
+    if len(run.requests) >= REQUESTS_MAX:
+        reasons.append(f"only its first {REQUESTS_MAX:,} requests were recorded")
+    if other is not None:  # Without it, generated names count as distinct resources.
+        operations = ", ".join(list_truncated_operations(run, other))
+        if operations:
+            reasons.append(f"only {RESOURCES_PER_OPERATION_MAX} of its distinct {operations} requests get faults")
+    if settings.explores_races and run.requests and not target.is_pytest:
+        reasons.append("races are explored only under pytest")
+    return reasons
+
+
+def perform_trial(job: Job, settings: Settings, baseline: Baseline, trial: Trial, confirmations: int) -> Rerun:
+    """Runs a trial by its method."""
+    return run_trial(job, settings, baseline, trial, confirmations)
