@@ -10,6 +10,7 @@ import msgspec
 
 from cluster.pipeline.config import RequestsSection
 from cluster.pipeline.core import HEALTH, ClientRequest, Interceptor, Pipeline
+from cluster.pipeline.faults.derived import worthwhile_kinds
 from cluster.pipeline.log_entry import FaultHints, LogEntry, LogPage
 from cluster.pipeline.names import clip_name, format_resource
 from cluster.pipeline.outcomes import DENIED, ERRORS, OK, PARTIAL
@@ -154,7 +155,7 @@ def _hints_of(request: ClientRequest) -> FaultHints | msgspec.UnsetType:
         return msgspec.UNSET
     return FaultHints(
         kinds=list(request.fault_kinds),
-        worthwhile_kinds=[kind for kind in request.fault_kinds if support.is_worth_exploring(request, kind)],
+        worthwhile_kinds=worthwhile_kinds(support, request),
         is_applied=request.outcome in (OK, PARTIAL) or (request.fault is not None and request.fault.is_applied),
         is_idempotent=support.is_idempotent(request),
         expiry_s=support.expiry_s(request),

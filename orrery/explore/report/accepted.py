@@ -6,6 +6,7 @@ rule = "dynamodb:UpdateItem:accounts#1 drop-response"
 reason = "The nightly job corrects the balance."
 """
 
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -22,19 +23,30 @@ from runtime.toml_writer import to_toml_line
 DEFAULT_NAME = "orrery-accepted.toml"
 FILE_BYTES_MAX = 4 << 20
 _HEADER = "# Findings of `orrery explore` that this project accepts. They do not affect its exit code.\n"
+_INTERRUPTION = re.compile(r"\A(?:crash|error|race) ")
+"""The start of the name of an interruption, which is not a fault rule."""
 
 
 class FindingKey(NamedTuple):
     """Identifies a finding across explorations, in which the length of a delay can differ."""
 
     test: str
-    rule: Rule
+    rule: Rule | str
+    """A fault rule, or the name of a point at which the application is interrupted."""
 
     @staticmethod
     def of(test: str, rule: str) -> "FindingKey":
         """Raises ValueError for an invalid rule."""
+        if _INTERRUPTION.search(rule):
+            return FindingKey(_as_unicode(test), _as_unicode(rule))
         parsed = Rule.parse(rule)
         return FindingKey(_as_unicode(test), parsed._replace(text="", code=parsed.code.lower(), delay_s=0.0))
+
+    def without_nth(self) -> "FindingKey":
+        """Returns the key that all requests of the rule's pattern share."""
+        if isinstance(self.rule, str):
+            return self
+        return self._replace(rule=self.rule._replace(nth=0))
 
 
 class AcceptedFindings:
@@ -45,6 +57,7 @@ class AcceptedFindings:
         self.path = path
         self._text = ""
         self._reasons: dict[FindingKey, str] = {}
+        self._reasons_without_nth: dict[FindingKey, str] = {}
         try:
             self._text = decode_text(read_bytes_blocking(str(path), FILE_BYTES_MAX), str(path))
         except OSError as error:
@@ -77,13 +90,20 @@ class AcceptedFindings:
         except ValueError as error:
             raise self._error(("finding", index, "rule"), str(error)) from error
         self._reasons[key] = str(entry.get("reason", ""))
+        self._reasons_without_nth[key.without_nth()] = self._reasons[key]
 
     def _error(self, key: KeyPath, message: str) -> OperatorError:
         return OperatorError(f"{self.path}, line {key_lines(self._text).get(key, 1)}: {message}", code=2)
 
-    def reason(self, rerun: Rerun) -> str | None:
-        """Returns the reason for accepting a finding or a warning, which may be empty, or None if it has no entry."""
-        return self._reasons.get(FindingKey.of(rerun.test, rerun.rule))
+    def reason(self, rerun: Rerun, command: str = "") -> str | None:
+        """Returns the reason for accepting a result, which may be empty, or None if it has no entry.
+
+        An entry for the whole `command` applies to each of its tests, in which `#NTH` counts from another start.
+        """
+        key = FindingKey.of(rerun.test, rerun.rule)
+        if key in self._reasons or rerun.test == command:
+            return self._reasons.get(key)
+        return self._reasons_without_nth.get(FindingKey.of(command, rerun.rule).without_nth())
 
     def add(self, reruns: Iterable[Rerun]) -> int:
         """Appends the reruns that have no entry, and returns their number. Raises OperatorError."""
@@ -95,7 +115,11 @@ class AcceptedFindings:
         if self._text:
             text = self._text.replace("\r\n", "\n").rstrip("\n") + "\n"
         for key, rerun in added.items():
-            lines = (to_toml_line("test", key.test), to_toml_line("rule", rerun.rule), to_toml_line("reason", ""))
+            lines = (
+                to_toml_line("test", key.test),
+                to_toml_line("rule", _as_unicode(rerun.rule)),
+                to_toml_line("reason", ""),
+            )
             text += "\n[[finding]]\n" + "\n".join(lines) + "\n"
         try:
             parse_toml(text)

@@ -3,9 +3,10 @@
 import shlex
 from typing import NamedTuple
 
-from cluster.pipeline.faults.rule import DELAY_KINDS, FaultKind, Rule, unescape_resource
+from cluster.pipeline.faults.rule import DELAY_KINDS, KILL_KINDS, OUTAGE, SILENCE, FaultKind, Rule, unescape_resource
 from cluster.pipeline.log_entry import LogEntry
 from orrery.explore.planning import ACKNOWLEDGEMENTS, hints_of, is_applied_write, is_same_request, outlasts_expiry
+from orrery.explore.report.interruptions import describe_interruption
 from orrery.explore.results import Rerun
 
 _EVENTS: dict[FaultKind, str] = {
@@ -20,6 +21,10 @@ _EVENTS: dict[FaultKind, str] = {
     "stale": "{request} returns an older result",
     "rebalance": "the consumer group rebalances at {request}",
     "compacted": "the revision of {request} has been compacted",
+    "silence": "{request} never gets a response",
+    "outage": "every attempt of {request} fails",
+    "kill-client": "the process dies before {request} is applied",
+    "kill-client-after": "the process dies after {request} is applied",
 }
 
 
@@ -38,6 +43,26 @@ HANG_AFTER_WRITE = Cause(
     "The write was applied, but the client did not get its result, and now waits for something that does not happen.",
     "Give the wait a timeout, and store the result where the client can read it again.",
 )
+WAITS_FOR_RESPONSE = Cause(
+    "The client waits for a response with no time limit, or one that is too long. A broken connection can stay open.",
+    "Set the client's socket or request timeout, above that of its blocking reads, and handle its expiry.",
+)
+RETRIES_WITHOUT_LIMIT = Cause(
+    "The client keeps retrying or waiting during an outage, with no limit, or one that is too long.",
+    "Limit the number or the total time of the attempts, and then raise the error.",
+)
+GAVE_UP_SILENTLY = Cause(
+    "Every attempt failed, and the application continued without passing the error on.",
+    "Raise the error after the last attempt, or store the work so that it is repeated later.",
+)
+NOT_RECOVERED = Cause(
+    "The work stopped between two writes, and repeating it neither completes nor undoes the first.",
+    "Make the writes one transaction, or let the repetition resume: record completion last, and let a claim expire.",
+)
+RACE = Cause(
+    "The state changed between two requests of one call, and the later request did not notice.",
+    "Check and write in one step, with a conditional write, a script, a unique constraint or a lock.",
+)
 APPLIED_TWICE = Cause(
     "The client retried, and the write was applied twice.",
     "Make the write idempotent, with a request token or a condition on an ID that the retry repeats.",
@@ -45,6 +70,10 @@ APPLIED_TWICE = Cause(
 COMMITTED_TWICE = Cause(
     "The transaction was committed, but the client did not get the response and ran it again.",
     "Store an idempotency key in a unique column in the same transaction, and skip the work if the key exists.",
+)
+CALLED_TWICE = Cause(
+    "The client retried a statement that calls a function, so the function ran twice.",
+    "Pass an idempotency key to the function, and let it skip the work if the key exists.",
 )
 ROLLED_BACK = Cause(
     "The whole transaction was rolled back. The retry repeated only a part of it, or repeated an effect outside it.",
@@ -82,6 +111,8 @@ SWALLOWED = Cause(
     "The request failed, and the application neither repeated it successfully nor passed its error on.",
     "Retry the request, or raise its error.",
 )
+REPETITIONS = frozenset({APPLIED_TWICE, COMMITTED_TWICE, CALLED_TWICE, RETRY_SAW_FIRST_ATTEMPT})
+"""The causes in which a request was applied, and then sent again."""
 _CAUSES: dict[FaultKind, Cause] = {
     "partial": Cause(
         "The application took a partial result for a complete one.",
@@ -108,6 +139,8 @@ _CAUSES: dict[FaultKind, Cause] = {
 
 def describe(rerun: Rerun) -> str:
     """Returns a phrase such as `wrong result when the response to redis:INCR on visits is lost`."""
+    if rerun.interruption is not None:
+        return f"{_name_result(rerun)} if {describe_interruption(rerun, rerun.interruption)}"
     rule = Rule.parse(rerun.rule)
     entry = faulted_request(rerun)
     code = rule.code
@@ -116,8 +149,17 @@ def describe(rerun: Rerun) -> str:
     event = _EVENTS[rule.kind].format(
         request=name_request(rerun), error=f"the error {code}" if code else "an error", delay=f"{rule.delay_s:g} s"
     )
-    result = rerun.outcome.replace("-", " ") if rerun.is_finding else "a write is applied twice"
-    return f"{result} when {event}"
+    return f"{_name_result(rerun)} when {event}"
+
+
+def _name_result(rerun: Rerun) -> str:
+    if rerun.is_warning:
+        return "the client does not give up" if rerun.waits_without_limit else "a write is applied twice"
+    if rerun.differences:
+        return "data is left wrong"
+    if rerun.outcome == "wrong-state":  # A check has failed, or both callers of a race have won.
+        return "wrong result"
+    return rerun.outcome.replace("-", " ")
 
 
 def name_request(rerun: Rerun) -> str:
@@ -135,12 +177,24 @@ def faulted_request(rerun: Rerun) -> LogEntry | None:
 
 def find_cause(rerun: Rerun) -> Cause:
     """Returns the cause that a finding's or a warning's requests suggest."""
+    if rerun.interruption is not None:
+        return RACE if rerun.interruption.cause == "race" else NOT_RECOVERED
     rule = Rule.parse(rerun.rule)
     faulted = faulted_request(rerun)
+    if rule.kind in KILL_KINDS:
+        return NOT_RECOVERED
+    if rerun.waits_without_limit:
+        return WAITS_FOR_RESPONSE if rule.kind == SILENCE else RETRIES_WITHOUT_LIMIT
     if rerun.outcome == "hang":
         return _find_cause_of_hang(rerun, rule, faulted)
     if rule.kind in _CAUSES:
         return _CAUSES[rule.kind]
+    if rule.kind == OUTAGE:
+        return GAVE_UP_SILENTLY
+    return _find_cause_of_wrong_result(rerun, rule, faulted)
+
+
+def _find_cause_of_wrong_result(rerun: Rerun, rule: Rule, faulted: LogEntry | None) -> Cause:
     if rerun.was_applied_twice and rerun.was_retried:
         return COMMITTED_TWICE if faulted is not None and faulted.protocol == "postgres" else APPLIED_TWICE
     # A request is logged with the time of its arrival, so those up to the faulted one began before the fault.
@@ -157,7 +211,8 @@ def find_cause(rerun: Rerun) -> Cause:
             return ROLLED_BACK
         may_have_written = faulted is None or is_applied_write(faulted)
         if is_applied and may_have_written:
-            return RETRY_SAW_FIRST_ATTEMPT
+            is_function_call = faulted is not None and (faulted.protocol, faulted.operation) == ("postgres", "SELECT")
+            return CALLED_TWICE if is_function_call else RETRY_SAW_FIRST_ATTEMPT
     if is_delay:
         return SLOW
     if rerun.was_retried:
@@ -177,7 +232,7 @@ def _find_cause_of_hang(rerun: Rerun, rule: Rule, faulted: LogEntry | None) -> C
     is_pop = faulted is not None and ("POP" in faulted.operation or "MOVE" in faulted.operation)
     if rerun.was_applied_twice and not is_pop:  # A second pop takes another element, and the first stays lost.
         return APPLIED_TWICE
-    has_lost_result = rule.kind in ("drop-response", "error-after")
+    has_lost_result = rule.kind in ("drop-response", "error-after", SILENCE)
     if has_lost_result and faulted is not None and is_applied_write(faulted):
         return HANG_AFTER_WRITE
     return HANG

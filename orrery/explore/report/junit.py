@@ -4,7 +4,8 @@ import re
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from orrery.explore.report.explanation import describe, find_cause
-from orrery.explore.report.summary import Group, Summary
+from orrery.explore.report.grouping import Group
+from orrery.explore.report.summary import Summary
 from orrery.explore.report.text import format_group
 
 _NOT_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -15,8 +16,7 @@ def render_junit(summary: Summary) -> str:
     exploration = summary.exploration
     suite = Element("testsuite", name="orrery explore", time=f"{exploration.duration_s:.3f}")
     accepted = {id(rerun): reason for rerun, reason in summary.accepted}
-    warnings = set(map(id, summary.warnings))
-    for rerun in sorted(exploration.reruns, key=lambda rerun: (rerun.test, rerun.rule)):
+    for rerun in summary.reruns:
         case = SubElement(suite, "testcase", classname=rerun.test, name=rerun.rule, time=f"{rerun.duration_s:.3f}")
         if id(rerun) in accepted:
             SubElement(case, "skipped", message=f"accepted: {accepted[id(rerun)]}".removesuffix(": "))
@@ -25,13 +25,16 @@ def render_junit(summary: Summary) -> str:
             SubElement(case, "failure", type=rerun.outcome, message=describe(rerun)).text = text
         elif rerun.outcome in ("flaky", "not-reached"):
             SubElement(case, "skipped", message=rerun.outcome)
+        elif rerun.is_warning:
+            SubElement(case, "system-out").text = f"warning: {describe(rerun)}"
         else:
-            SubElement(case, "system-out").text = (
-                f"warning: {describe(rerun)}" if id(rerun) in warnings else rerun.outcome
-            )
+            SubElement(case, "system-out").text = ": ".join(filter(None, (rerun.outcome, rerun.doubt)))
     for test, reason in exploration.skipped_tests.items():
         case = SubElement(suite, "testcase", classname=test, name="without faults")
         SubElement(case, "error" if test in exploration.failing_tests else "skipped", message=reason)
+    for test, reason in summary.partly_explored_tests():
+        case = SubElement(suite, "testcase", classname=test, name="explored only in part")
+        SubElement(case, "skipped", message=reason)
     if exploration.unexplored:
         case = SubElement(
             suite, "testcase", classname="orrery explore", name=f"{exploration.unexplored} planned reruns"

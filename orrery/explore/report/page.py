@@ -4,10 +4,13 @@ import html
 import shlex
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 from orrery.explore.report.explanation import describe, replay_command
-from orrery.explore.report.summary import Group, Summary, format_count
-from orrery.explore.report.text import describe_outcome, name_entry
+from orrery.explore.report.grouping import Group
+from orrery.explore.report.interruptions import describe_differences, describe_point, name_caller
+from orrery.explore.report.summary import DATA_NOTICE, Summary, format_count
+from orrery.explore.report.text import describe_doubt, describe_outcome, name_entry
 from orrery.explore.results import Rerun
 from runtime.terminal import escape_unprintable
 
@@ -29,7 +32,9 @@ td:first-child { white-space: nowrap } .skipped td:first-child, .reruns td:first
 td:nth-last-child(2) { min-width: 6em } @media (max-width: 800px) { .track { width: 10% !important } }
 .track { width: 30% } .bar { height: .7rem; min-width: 3px; background: var(--good) }
 .faulted { color: var(--bad); font-weight: bold } .faulted .bar { background: var(--bad) }
-.error .bar { background: var(--warn) } .wrong-result, .hang { color: var(--bad) }
+.error .bar { background: var(--warn) } .wrong-result, .wrong-state, .hang { color: var(--bad) }
+.suspicion { color: var(--warn) } nav { margin: 1rem 0 } nav a { margin-right: 1.2rem; white-space: nowrap }
+nav li a { margin: 0; white-space: normal } nav li { margin: .4rem 0 } nav li code { display: block; opacity: .75 }
 """
 
 
@@ -37,6 +42,18 @@ class _Markup(str):
     """Text that is already HTML."""
 
     __slots__ = ()
+
+
+class _Chapter(NamedTuple):
+    """A part of the page that the index links to."""
+
+    title: str
+    count: int
+    content: Iterable[_Markup]
+
+    @property
+    def anchor(self) -> str:
+        return self.title.lower().replace(" ", "-")
 
 
 def _tag(name: str, *children: str, **attributes: str) -> _Markup:
@@ -72,30 +89,60 @@ def render_page(summary: Summary) -> str:
 
 
 def _render_sections(summary: Summary) -> Iterator[_Markup]:
-    exploration = summary.exploration
     yield _tag("h1", "orrery explore")
-    yield _tag("pre", shlex.join(exploration.command))
+    yield _tag("pre", shlex.join(summary.exploration.command))
     yield from (_tag("p", sentence) for sentence in summary.conclusion())
-    for title, class_, groups in (
-        ("Findings", "", summary.finding_groups),
-        ("Warnings", "warning", summary.warning_groups),
+    if summary.shows_values:
+        yield _tag("p", DATA_NOTICE)
+    chapters = [chapter for chapter in _list_chapters(summary) if chapter.count]
+    yield _tag("nav", *_render_index(chapters, summary.finding_groups))
+    for chapter in chapters:
+        yield _tag("h2", chapter.title, id=chapter.anchor)
+        yield from chapter.content
+
+
+def _list_chapters(summary: Summary) -> Iterator[_Chapter]:
+    yield _Chapter("Findings", len(summary.finding_groups), _render_groups(summary.finding_groups, "finding"))
+    yield _Chapter("Warnings", len(summary.warning_groups), _render_groups(summary.warning_groups, "warning"))
+    yield _Chapter("Suspicions", len(summary.suspicions), map(_render_suspicion, summary.suspicions))
+    accepted = [_row(rerun.test, rerun.rule, reason) for rerun, reason in summary.accepted]
+    yield _Chapter("Accepted", len(accepted), [_table(("test", "rule", "reason"), accepted, "skipped")])
+    for title, reasons in (
+        ("Not explored", summary.exploration.skipped_tests.items()),
+        ("Explored only in part", summary.partly_explored_tests()),
     ):
-        if groups:
-            yield _tag("h2", title)
-            yield from (_tag("section", *_render_group(group), class_=class_) for group in groups)
-    if summary.accepted:
-        yield _tag("h2", "Accepted")
-        rows = (_row(rerun.test, rerun.rule, reason) for rerun, reason in summary.accepted)
-        yield _table(("test", "rule", "reason"), rows, "skipped")
-    if exploration.skipped_tests:
-        yield _tag("h2", "Not explored")
-        rows = (_row(test, reason) for test, reason in exploration.skipped_tests.items())
-        yield _table(("test", "reason"), rows, "skipped")
+        rows = [_row(test, reason) for test, reason in reasons]
+        yield _Chapter(title, len(rows), [_table(("test", "reason"), rows, "skipped")])
+    yield _Chapter("All reruns", len(summary.reruns), _render_all_reruns(summary.reruns))
+
+
+def _render_index(chapters: Sequence[_Chapter], findings: Sequence[Group]) -> Iterator[_Markup]:
+    for chapter in chapters:
+        yield _tag("a", f"{chapter.title} ({chapter.count})", href=f"#{chapter.anchor}")
+        yield _Markup(" ")
+    items = []
+    for number, group in enumerate(findings, 1):
+        first = group.reruns[0]
+        link = _tag("a", describe(first), href=f"#finding-{number}")
+        place = " · ".join(filter(None, (first.test, first.function_location)))
+        items.append(_tag("li", link, _tag("code", place)))
+    yield _tag("ol", *items)
+
+
+def _render_groups(groups: Sequence[Group], class_: str) -> Iterator[_Markup]:
+    for number, group in enumerate(groups, 1):
+        yield _tag("section", *_render_group(group), class_=class_, id=f"{class_}-{number}")
+
+
+def _render_suspicion(rerun: Rerun) -> _Markup:
+    heading = _tag("summary", _tag("code", rerun.test), " with ", _tag("code", rerun.rule))
+    return _tag("details", heading, _tag("p", describe_doubt(rerun)), *_render_rerun(rerun))
+
+
+def _render_all_reruns(all_reruns: Iterable[Rerun]) -> Iterator[_Markup]:
     by_test = defaultdict[str, list[Rerun]](list)
-    for rerun in sorted(exploration.reruns, key=lambda rerun: (rerun.test, rerun.rule)):
+    for rerun in all_reruns:
         by_test[rerun.test].append(rerun)
-    if by_test:
-        yield _tag("h2", "All reruns")
     for test, reruns in by_test.items():
         rows = (_row(rerun.rule, rerun.outcome, rerun.message, class_=rerun.outcome) for rerun in reruns)
         heading = _tag("summary", _tag("code", test), f": {format_count(len(reruns), 'rerun')}")
@@ -113,8 +160,15 @@ def _render_group(group: Group) -> Iterator[_Markup]:
 
 
 def _render_rerun(rerun: Rerun) -> Iterator[_Markup]:
+    if rerun.interruption is not None:
+        point = describe_point(rerun.interruption)
+        yield _tag("pre", "\n".join([point, *describe_differences(rerun)]))
+    elif rerun.differences:
+        yield _tag("pre", "\n".join(describe_differences(rerun)))
     if rerun.message or rerun.location:
         yield _tag("pre", "\n".join(filter(None, (rerun.message, rerun.location))))
+    if rerun.interruption is None and (caller := name_caller(rerun)):
+        yield _tag("p", "The request is sent in ", _tag("code", caller), ".")
     if rerun.requests:
         yield _table(("time", "request", "result", "timeline"), _render_timeline(rerun))
     yield _tag("p", _tag("b", "Replay:"))

@@ -10,12 +10,12 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from cluster.pipeline.faults.rule import escape_resource
+from cluster.pipeline.faults.rule import KINDS, escape_resource
 from cluster.pipeline.log_entry import FaultHints, LogEntry
 from orrery.explore.report import explanation
 from orrery.explore.report.reporter import Reporter
 from orrery.explore.report.summary import Summary
-from orrery.explore.results import Exploration, Rerun
+from orrery.explore.results import Difference, Exploration, Interruption, Rerun
 from plugin.errors import OperatorError
 
 MARKUP = "<script>alert(1)</script> '\"&$(id)`id`\\ é\x1b[2J\n\udcff"
@@ -27,9 +27,10 @@ def _in_project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def entry(name, *, fault="", resource="accounts", is_applied=True, expiry_s=0.0, time=0.0):
+def entry(name, *, fault="", resource="accounts", is_applied=True, expiry_s=0.0, time=0.0, identity=""):
     protocol, operation = name.split(":")
     hints = FaultHints(kinds=[], worthwhile_kinds=[], is_applied=is_applied, is_idempotent=True, expiry_s=expiry_s)
+    hints.identity = identity
     blank = dict.fromkeys(("node", "connection", "user", "code", "denial", "message", "trace_id"), "")
     return LogEntry(
         **blank,
@@ -107,6 +108,8 @@ def test_the_cause_follows_from_the_requests(fault, earlier, fields, cause):
     [
         (exploration(rerun(outcome="tolerated")), 0, "No findings."),
         (exploration(rerun(outcome="tolerated"), unexplored=2), 0, "No findings in the reruns so far."),
+        (exploration(rerun(outcome="tolerated"), incomplete_tests={"a": ["x"]}), 0, "in the reruns so far."),
+        (exploration(rerun(outcome="tolerated"), stop_reason="interrupted"), 0, "in the reruns so far."),
         (exploration(rerun(outcome="tolerated"), failing_tests=["a"]), 2, "1 test fails without faults."),
         (exploration(rerun(outcome="not-reached")), 2, "nothing was explored."),
         (exploration(stop_reason="no test sends a request"), 2, "no test sends a request."),
@@ -116,6 +119,7 @@ def test_only_an_explored_suite_is_clean(capsys, result, code, last_line):
     assert Reporter(junit="report.xml").finish(result) == code
     output = capsys.readouterr().out
     assert output.endswith(f"{last_line}\n")
+    assert ("The result is incomplete" in output) == (last_line != "No findings.")
     assert ("No findings" in output) == (not code) == (ET.parse("report.xml").find(".//error") is None)
 
 
@@ -127,7 +131,7 @@ def test_names_stay_text_in_every_report(capsys):
     output = capsys.readouterr()
     assert "\x1b" not in output.err
     document = json.loads(output.out)
-    assert document.keys() == {"runs", "unexplored", "findings"}
+    assert (document["runs"], document["unexplored"]) == (1, 0)
     (finding,) = document["findings"]
     assert (finding["test"], finding["rule"], finding["outcome"]) == (MARKUP, found.rule, "wrong-result")
     words = subprocess.run(
@@ -268,3 +272,160 @@ def test_one_operation_that_fails_on_one_line_is_one_group():
 def test_a_title_has_the_name_without_the_rules_escapes(name):
     found = rerun(rule=f"dynamodb:UpdateItem:{escape_resource(name)}#1 drop-response")
     assert f" on {name} is lost" in explanation.describe(found)
+
+
+def interrupted(cause="crash", *, test="test_task", before="postgres:COMMIT", line=41, place="postgres:tasks"):
+    return rerun(
+        test,
+        f"{cause} at line {line}",
+        "wrong-state",
+        requests=[],
+        function="Worker.claim",
+        function_location=f"worker.py:{line}",
+        interruption=Interruption(cause, before, "postgres:UPDATE tasks"),
+        differences=[Difference(place, "status=RUNNING", "status=DONE")],
+    )
+
+
+def group_positions(reruns):
+    groups = Summary(exploration(*reruns), lambda _: None).finding_groups
+    return sorted(sorted(reruns.index(each) for each in group.reruns) for group in groups)
+
+
+def test_a_crash_is_reported_with_its_point_and_the_data(capsys):
+    found = interrupted()
+    found.differences += [Difference("redis:jobs", "", "[a]"), Difference("s3:reports", "key=a", "")]
+    assert Reporter(json=True).finish(exploration(found)) == 1
+    output = capsys.readouterr()
+    assert output.err.splitlines()[:5] == [
+        "test_task: data is left wrong if the process dies in Worker.claim (worker.py:41)",
+        "  between   postgres:COMMIT   and   postgres:UPDATE tasks",
+        "  After recovery, tasks has status=RUNNING. Without the crash, it has status=DONE.",
+        "  After recovery, jobs lacks an entry. Without the crash, it has [a].",
+        "  After recovery, reports has key=a. Without the crash, it has no such entry.",
+    ]
+    assert "contains data of the tests" in output.err
+    (finding,) = json.loads(output.out)["findings"]
+    assert finding["function_location"] == "worker.py:41"
+    assert finding["differences"][0] == {
+        "place": "postgres:tasks",
+        "actual": "status=RUNNING",
+        "expected": "status=DONE",
+    }
+
+
+@pytest.mark.parametrize("cause", ["crash", "error", "race"])
+def test_an_interruption_is_in_every_report_and_can_be_accepted(cause):
+    assert Reporter(html="a.html", junit="a.xml").finish(exploration(interrupted(cause))) == 1
+    assert "status=RUNNING" in Path("a.html").read_text()
+    assert "status=RUNNING" in ET.parse("a.xml").find(".//failure").text
+    assert Reporter(accept=True).finish(exploration(interrupted(cause))) == 0
+    assert Reporter().finish(exploration(interrupted(cause))) == 0
+    assert Reporter().finish(exploration(interrupted(cause, line=42))) == 1
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_every_fault_is_explained(capsys, kind):
+    rule = f"redis:SET#1 {kind}=1s" if kind.startswith("delay") else f"redis:SET#1 {kind}"
+    Reporter().finish(exploration(rerun(rule=rule, function="save", function_location="app.py:3")))
+    assert "  The request is sent in save (app.py:3).\n" in capsys.readouterr().out
+
+
+def test_no_report_has_values_if_they_are_omitted(capsys):
+    failures = [
+        rerun("a", f"redis:{name} error", message="KeyError: 'secret'", location="t.py:1", output="secret")
+        for name in ("GET", "SET")
+    ]
+    result = exploration(interrupted(), *failures, rerun("b", outcome="suspicion", message="assert 'secret'"))
+    Reporter(json=True, html="a.html", junit="a.xml", no_values=True).finish(result)
+    output = capsys.readouterr()
+    for text in (output.out, output.err, Path("a.html").read_text(), Path("a.xml").read_text()):
+        assert "tasks" in text
+        assert "KeyError" in text
+        assert "secret" not in text
+        assert "status=" not in text
+    assert output.err.endswith("3 findings with 2 causes.\n")
+    assert failures[0].output == "secret"
+
+
+def test_a_suspicion_is_listed_without_effect_on_the_exit_code(capsys):
+    suspicion = rerun(outcome="suspicion", message="KeyError: 'a'", doubt="no assertion failed")
+    assert Reporter(json=True).finish(exploration(suspicion)) == 0
+    output = capsys.readouterr()
+    assert output.err.splitlines()[1:4] == [
+        f"  test_credit with '{RULE}'",
+        "    KeyError: 'a'",
+        "    It is no finding, because no assertion failed.",
+    ]
+    document = json.loads(output.out)
+    assert (document["findings"], document["complete"]) == ([], True)
+    assert [each["doubt"] for each in document["suspicions"]] == ["no assertion failed"]
+
+
+def test_a_partly_explored_test_is_named_in_every_report(capsys):
+    result = exploration(rerun(outcome="tolerated"), incomplete_tests={"test_credit": ["it cannot fork"]})
+    Reporter(json=True, html="a.html", junit="a.xml").finish(result)
+    output = capsys.readouterr()
+    for text in (output.out, output.err, Path("a.html").read_text(), Path("a.xml").read_text()):
+        assert "it cannot fork" in text
+    assert json.loads(output.out)["complete"] is False
+
+
+def test_unlimited_waits_are_one_warning_for_each_protocol(capsys):
+    rules = ["redis:GET:a#1 silence", "redis:SET:b#1 silence", "redis:SET:b#1 outage", "postgres:COMMIT#1 silence"]
+    reruns = [rerun(f"test_{rule}", rule, "tolerated", waits_without_limit=True, requests=[]) for rule in rules]
+    assert Reporter().finish(exploration(*reruns)) == 0
+    warnings = [line for line in capsys.readouterr().out.splitlines() if line.startswith("warning: ")]
+    assert [line.partition(" when ")[2] for line in warnings] == [
+        "postgres:commit never gets a response",
+        "redis:get on a never gets a response",
+    ]
+
+
+def test_different_scripts_and_functions_are_different_causes():
+    def found(test, operation, identity, function):
+        requests = [entry(f"redis:{operation}", fault="error", identity=identity)]
+        return rerun(test, f"redis:{operation}:queue:main:{test}#1 error", requests=requests, function=function)
+
+    reruns = [
+        found("a", "EVAL", "1", "run"),
+        found("b", "EVALSHA", "1", "run"),
+        found("c", "EVAL", "2", "run"),
+        found("d", "EVAL", "1", "claim"),
+    ]
+    assert group_positions(reruns) == [[0, 1], [2], [3]]
+
+
+def test_a_repeated_write_and_a_lost_one_are_different_causes():
+    lost = rerun(rule=RULE.replace("drop-response", "drop-request"))
+    assert group_positions([rerun(was_retried=True, was_applied_twice=True), lost]) == [[0], [1]]
+
+
+def test_interruptions_are_grouped_by_their_point_or_by_the_data_of_one_test():
+    reruns = [
+        interrupted(),
+        interrupted("error", test="test_z"),
+        interrupted(before="postgres:BEGIN", line=42),
+        interrupted(before="redis:SET", line=43, place="redis:lock"),
+        interrupted("race"),
+    ]
+    assert group_positions(reruns) == [[0, 1, 2], [3], [4]]
+
+
+def test_an_entry_for_the_whole_command_accepts_the_rule_in_each_test():
+    Reporter(accept=True).finish(exploration(rerun("pytest", RULE.replace("#1", "#7"))))
+    assert Reporter().finish(exploration(rerun("a"), rerun("b"))) == 0
+    assert Reporter().finish(exploration(rerun("pytest"))) == 1
+    assert Reporter().finish(exploration(rerun("a", RULE.replace("accounts", "orders")))) == 1
+
+
+def test_the_index_links_to_each_finding_and_chapter():
+    result = exploration(rerun(), interrupted(), rerun("b", outcome="suspicion"), skipped_tests={"c": "it is skipped"})
+    Reporter(html="a.html").finish(result)
+    attributes = []
+    parser = HTMLParser()
+    parser.handle_starttag = lambda _, pairs: attributes.extend(pairs)
+    parser.feed(Path("a.html").read_text())
+    anchors = {f"#{value}" for name, value in attributes if name == "id"}
+    assert {value for name, value in attributes if name == "href"} == anchors
+    assert anchors == {"#findings", "#finding-1", "#finding-2", "#suspicions", "#not-explored", "#all-reruns"}
