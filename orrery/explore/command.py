@@ -3,12 +3,14 @@
 import argparse
 import shlex
 import signal
+from collections.abc import Sequence
 from difflib import get_close_matches
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from orrery.cli.cluster_arguments import add_cluster_arguments
+from cluster.pipeline.faults.rule import KILL_KINDS
+from orrery.cli.cluster_arguments import add_cluster_arguments, add_http_argument
 from orrery.explore.explorer import Explorer
 from orrery.explore.methods import DEFAULT_FAULTS, FAULTS, RACE
 from orrery.explore.report.reporter import REPORT_OPTIONS, Reporter, add_report_arguments
@@ -81,12 +83,13 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     command.add_argument("--only", metavar="RULE", default="", help="plan only the rerun that a report names RULE")
     add_report_arguments(command)
     add_cluster_arguments(command)
+    add_http_argument(command)
     command.add_argument("argv", nargs=argparse.REMAINDER, metavar="COMMAND", help="the command that runs the tests")
 
 
 def run(
     argv: list[str],
-    faults: list[str],
+    faults: Sequence[str],
     budget: float,
     jobs: int,
     hang_after: float,
@@ -105,6 +108,9 @@ def run(
         raise OperatorError("name the command that runs the tests, as in `orrery explore -- pytest`", code=2)
     if bool(tests_from) != bool(test_command):
         raise OperatorError("--tests-from and --test-command need each other", code=2)
+    names_kill = faults is not DEFAULT_FAULTS and not KILL_KINDS.isdisjoint(faults)
+    if names_kill and not recover and not check:
+        raise OperatorError("kill-client and kill-client-after need --recover or --check", code=2)
     report_options = {name: options.pop(name) for name in REPORT_OPTIONS}
     settings = Settings(
         command=tuple(argv),

@@ -22,7 +22,7 @@ FAULTS = (*DEFAULT_FAULTS, RACE)
 def plan_trials(target: Target, run: Observation, other: Observation | None, settings: Settings) -> list[Trial]:
     """Returns the trials that the settings select. `other` is another run of the test, if there is one."""
     trials = plan(target.name, run, other, settings.kinds)
-    if settings.only_rule:
+    if settings.only_rule and other is not None:  # A rule's pattern is known only after a second run.
         return [trial for trial in trials if trial.rule == settings.only_rule]
     return trials
 

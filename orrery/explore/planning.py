@@ -166,7 +166,7 @@ def _find_candidates(run: Observation, other: Observation | None) -> list[_Candi
     from_application = [position for position in positions if position not in run.own_requests]
     if any(is_significant(run.requests[position]) for position in from_application):
         positions = from_application
-    return [_Candidate(position, _resource_pattern(run.requests[position], names)) for position in positions]
+    return [_Candidate(position, resource_pattern(run.requests[position], names)) for position in positions]
 
 
 def _choose_faults(
@@ -201,7 +201,7 @@ def _make_trial(test: str, run: Observation, candidate: _Candidate, kind: str) -
         combination = entry.protocol, "", scope, kind
     return Trial(
         test=test,
-        rule=_format_rule(run.requests, position, resource, kind, delay_s),
+        rule=format_rule(run.requests, position, resource, kind, delay_s),
         combination=combination,
         is_write=entry.access == "write",
         delay_s=delay_s,
@@ -243,7 +243,7 @@ def _choose_stage(run: Observation, position: int, kind: str, wait_s: float) -> 
     return Stage.OTHER_FAULT if kind in FAILURE_KINDS else Stage.KNOWN_HAZARD
 
 
-def _format_rule(requests: Sequence[LogEntry], position: int, resource: str, kind: str, delay_s: float) -> str:
+def format_rule(requests: Sequence[LogEntry], position: int, resource: str, kind: str, delay_s: float) -> str:
     """Returns the rule that injects the fault `kind` into the request at `position`."""
     entry = requests[position]
     # A colon would end the operation's part of the rule.
@@ -302,7 +302,8 @@ def _find_requests_in_test_transactions(requests: Sequence[LogEntry]) -> set[int
     return rolled_back
 
 
-def _resource_pattern(entry: LogEntry, names: NamePatterns) -> str:
+def resource_pattern(entry: LogEntry, names: NamePatterns) -> str:
+    """Returns the pattern of a request's first resource, which also matches in another run."""
     if not entry.resources:
         return "*"
     return names.pattern(entry.resources[0]) or "*"

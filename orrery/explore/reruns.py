@@ -162,7 +162,7 @@ def _describe_rerun(settings: Settings, baseline: Baseline, rule: Rule, run: Obs
         rerun.location = failure.location
         rerun.output = failure.output if is_reported else ""
     if is_reported:
-        rerun.requests = _requests_around_fault(run.requests)
+        rerun.requests = requests_around_fault(run.requests)
     return rerun
 
 
@@ -201,7 +201,7 @@ def _at_time_of_event(entry: LogEntry) -> LogEntry:
     return msgspec.structs.replace(entry, time=entry.time + entry.duration_s, duration_s=0.0)
 
 
-def _requests_around_fault(requests: Sequence[LogEntry]) -> list[LogEntry]:
+def requests_around_fault(requests: Sequence[LogEntry]) -> list[LogEntry]:
     """Returns the requests for a report, without their messages, which could quote a value."""
     shown = [_at_time_of_event(entry) for entry in requests if _is_worth_showing(entry)]
     shown.sort(key=lambda entry: entry.time)
