@@ -39,6 +39,10 @@ the recovery has written it. No common TTL is between the two, so the entry's pr
 _LEASE = Lease("explore", RECORD_S_MAX, "hints,messages")
 
 
+class ClockUnavailable(OperatorError):
+    """The clock cannot advance, because the cluster has several processes, or the test has stopped it."""
+
+
 class JobCluster:
     """A cluster that one thread uses. Its methods raise OperatorError."""
 
@@ -179,8 +183,11 @@ class JobCluster:
         return self.read_state()
 
     def advance_clock(self, seconds: float) -> None:
-        """Advances the cluster's clock, and returns when what was due has happened."""
-        advance(self.data_dir, seconds)
+        """Advances the cluster's clock, and returns when what was due has happened. Raises ClockUnavailable."""
+        try:
+            advance(self.data_dir, seconds)
+        except OperatorError as error:
+            raise ClockUnavailable(f"the cluster's clock cannot advance: {error}") from error
 
     def let_timeouts_elapse(self) -> None:
         """Ends the leases, locks and visibility timeouts of a process that has died."""

@@ -60,11 +60,11 @@ def _describe_count(place: str, entry: Entry, actual_count: int, expected_count:
 def _format_fields(fields: Collection[Field]) -> str:
     """Returns text such as `status=DONE, finished_at=*`. Masked values come last, because they say the least."""
     ordered = sorted(fields, key=lambda field: field[1] == MASK)
-    return _join([f"{path}={_shorten(value)}" for path, value in ordered])
+    return _join([f"{_shorten(path)}={_shorten(value)}" for path, value in ordered])
 
 
 def _format_absence(fields: Collection[Field]) -> str:
-    return _join([f"no {path}" for path, _ in fields])
+    return _join([f"no {_shorten(path)}" for path, _ in fields])
 
 
 def _join(parts: list[str]) -> str:

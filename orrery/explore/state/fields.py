@@ -3,6 +3,7 @@
 import io
 import json
 import pickle
+import pickletools
 import zlib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -87,12 +88,21 @@ def _decode_bytes(data: bytes) -> object:
         return data.decode()
     if data.startswith(_PICKLE_STARTS):
         with suppress(Exception):  # A pickle that needs its real classes can cause any error.
-            return _InertUnpickler(io.BytesIO(data)).load()
+            return _unpickle(data)
     with suppress(msgspec.DecodeError, ValueError, TypeError, RecursionError):
         document = msgspec.msgpack.decode(data)
         if isinstance(document, dict | list):
             return document
     return data
+
+
+def _unpickle(data: bytes) -> object:
+    """Validates the sizes first, because binary data that only starts like a pickle could allocate gigabytes."""
+    for opcode, argument, _ in pickletools.genops(data):
+        is_size = opcode.name in ("PUT", "LONG_BINPUT", "FRAME")
+        if is_size and isinstance(argument, int) and argument > len(data):
+            raise ValueError("the pickle is malformed")
+    return _InertUnpickler(io.BytesIO(data)).load()
 
 
 class _PickledObject:

@@ -117,7 +117,7 @@ async def _read_table(
         state.skip_large_place(place)
         return
     for (document,) in rows:
-        fields = json.loads(document, parse_float=str)
+        fields = json.loads(document, parse_float=str, parse_int=str)
         for column, value in fields.items():
             if value is not None and column in table["surrogates"]:
                 fields[column] = "*"
