@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 
+from cluster.pipeline.faults.rule import KILL_KINDS
 from orrery.explore.agenda import NO_REQUESTS, NOT_SELECTED, Agenda, BaselineTask, TrialTask
 from orrery.explore.job import Job
 from orrery.explore.methods import perform_trial
@@ -32,7 +33,7 @@ class Explorer:
     """Runs one exploration, and collects its results."""
 
     def __init__(self, settings: Settings, save: Callable[[Exploration], None]) -> None:
-        """`save` is called after each finding and warning."""
+        """`save` is called after each finding, suspicion and warning."""
         self._settings = settings
         self._save = save
         self._exploration = Exploration(command=list(settings.command))
@@ -51,6 +52,7 @@ class Explorer:
         self._longest_setup_s = 0.0
         """The longest setup in the survey. A test that runs alone sets up the session fixtures, so it needs as long."""
         self._finding_count = 0
+        self._has_mentioned_recovery = False
         self.error: Exception | None = None
         """The first exception that has ended a job."""
 
@@ -125,6 +127,7 @@ class Explorer:
                 with self._changed:
                     self._unsurveyed_count = max(0, self._unsurveyed_count - 1)
                     self._agenda.add_test(target, run)
+                    self._mention_recovery_options(target)
                     if run is not None:
                         self._longest_setup_s = max(self._longest_setup_s, run.setup_s)
                         self._progress.failure_without_faults(target, run)
@@ -133,6 +136,16 @@ class Explorer:
                         self._start_job(is_first=False)
                     self._changed.notify_all()
         self._is_surveying = False
+
+    def _mention_recovery_options(self, target: Target) -> None:
+        """Prints once that a runner other than pytest needs an option for its crashes."""
+        settings = self._settings
+        has_oracle = bool(settings.recover_command or settings.check_command)
+        if self._has_mentioned_recovery or has_oracle or target.is_pytest or not target.command:
+            return
+        self._has_mentioned_recovery = True
+        if not KILL_KINDS.isdisjoint(settings.kinds):
+            self._progress.line("Crashes are not explored. Give --recover COMMAND or --check COMMAND to explore them.")
 
     def _set_unsurveyed_count(self, count: int) -> None:
         self._unsurveyed_count = count
