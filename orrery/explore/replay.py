@@ -3,14 +3,15 @@
 import math
 import threading
 import time
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 
-from cluster.pipeline.faults.messages import NewRule
+from cluster.pipeline.faults.messages import NewRule, RuleStatus
 from orrery.explore.channel import PluginConnection, PluginListener
 from orrery.explore.result_caches import cache_variables
 from orrery.faults.client import FaultClient
+from orrery.faults.misses import describe_miss
 from orrery.requests.cluster_log import local_nodes
 from plugin.errors import OperatorError
 from runtime.terminal import print_error
@@ -24,20 +25,19 @@ class Replay:
     """Adds and removes the rules while a command runs."""
 
     def __init__(self, data_dir: str, rules: Sequence[str], test: str) -> None:
-        """Adds the rules. With `test`, they are only validated until that test starts. Raises OperatorError."""
+        """Adds the rules. pytest removes them when it starts, and adds them for each test. Raises OperatorError."""
         self._data_dir = data_dir
         self._rules = rules
         self._test = test
         self._texts: dict[str, str] = {}
         """The text of each rule that is in effect, by its ID."""
-        self._hits = Counter[str]()
+        self._final_statuses = defaultdict[str, list[RuleStatus]](list)
+        """The status of each rule after each test, by the rule's text."""
         self._is_over = threading.Event()
         self._thread: threading.Thread | None = None
         self._kill_at_s = math.inf
         """The time at which the command is killed, if the current pytest process is still running."""
         self._add_rules()
-        if test:
-            self._remove_rules()
         self._listener = PluginListener(data_dir)
 
     def environment(self, environment: Mapping[str, str]) -> dict[str, str]:
@@ -57,10 +57,13 @@ class Replay:
         self._stop()
         self._remove_rules()
         for rule in self._rules:
-            count = self._hits[rule]
-            requests = "1 request" if count == 1 else f"{count or 'no'} requests"
-            prefix = "" if count else "warning: "
-            print_error(f"{prefix}{requests} got the fault of '{rule}'")
+            statuses = self._final_statuses[rule]
+            count = sum(status.hits for status in statuses)
+            if count:
+                requests = "1 request" if count == 1 else f"{count} requests"
+                print_error(f"{requests} got the fault of '{rule}'")
+            else:
+                print_error(f"warning: {describe_miss(rule, statuses)}")
 
     def close(self) -> None:
         self._stop()
@@ -115,5 +118,5 @@ class Replay:
         with suppress(OperatorError):  # The command has deleted the cluster.
             removed = FaultClient(local_nodes(self._data_dir)).clear()
             for status in removed.rules:
-                rule = texts.get(status.id, "")  # The hits of other rules are counted under "", and are not printed.
-                self._hits[rule] += status.hits
+                if status.id in texts:  # The command may have added rules of its own.
+                    self._final_statuses[texts[status.id]].append(status)

@@ -16,6 +16,7 @@ from cluster.pipeline.request_pattern import RequestPattern
 from orrery.faults import formatting
 from orrery.faults.alternatives import describe_missed_alternatives
 from orrery.faults.client import FaultClient, local_client
+from orrery.faults.misses import describe_miss
 from orrery.requests.cluster_log import remote_nodes
 from plugin.arguments import add_data_dir
 from plugin.errors import OperatorError
@@ -177,6 +178,9 @@ def _report_removal(removed: RuleList, consequence: str, *, as_json: bool) -> in
     """Prints the removed rules. Returns the exit code, which is 1 if a node may still have a rule."""
     text = formatting.format_removal(removed.rules) or "No fault rule was found."
     _report(removed, text, consequence, as_json=as_json)
+    for status in removed.rules:
+        if not status.hits:
+            print_error(f"warning: {describe_miss(status.rule, [status])}")
     return 1 if removed.failures else 0
 
 

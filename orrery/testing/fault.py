@@ -5,6 +5,7 @@ This module is also part of the package in clients/pytest, so it must run on Pyt
 
 from __future__ import annotations
 
+import sys
 import warnings
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -30,7 +31,7 @@ class Fault:
         self._request = request
         self._options = {"probability": probability, "seed": seed}
         self._id = ""
-        self._final_counts: dict[str, int] | None = None
+        self._final_counts: dict[str, Any] | None = None
 
     def __repr__(self) -> str:
         return f"Fault({self.rule!r})"
@@ -54,6 +55,11 @@ class Fault:
                 "because the node that counts them did not respond",
                 stacklevel=2,
             )
+        if "miss" in counts:
+            # A test may expect no hit, so this bypasses the filters that would turn the warning into an error.
+            caller = sys._getframe(1)
+            warning = UserWarning(f"orrery: {counts['miss']}")
+            warnings.showwarning(warning, UserWarning, caller.f_code.co_filename, caller.f_lineno)
 
     @property
     def hits(self) -> int:

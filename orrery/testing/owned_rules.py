@@ -6,6 +6,7 @@ from contextlib import suppress
 from cluster.pipeline.faults.distribution import RuleList
 from cluster.pipeline.faults.messages import NewRule, RuleStatus
 from orrery.faults.client import FaultClient, local_client
+from orrery.faults.misses import describe_miss
 from orrery.requests.cluster_log import cluster_logs
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
@@ -40,15 +41,20 @@ class OwnedRules:
         _require_no_failure(self._call_nodes(), "read the rule's counts from")
         return self._sums(rule_id)
 
-    def remove(self, rule_id: str) -> dict[str, int]:
-        """Removes a rule, and returns its final counts. Raises OperatorError if a running node does not respond."""
+    def remove(self, rule_id: str) -> dict[str, int | str]:
+        """Removes a rule. Returns its final counts, and a warning as `miss` if it had no hit.
+
+        Raises OperatorError if a running node does not respond.
+        """
         failures = self._call_nodes(rule_id)
         if failures or not self._are_all_active():
             self._pending_removals.add(rule_id)
-        sums = self._sums(rule_id)
-        del self._statuses[rule_id]
+        result: dict[str, int | str] = {**self._sums(rule_id)}
+        statuses = list(self._statuses.pop(rule_id).values())
+        if statuses and not result["hits"]:
+            result["miss"] = describe_miss(statuses[0].rule, statuses)
         _require_no_failure(failures, "remove the rule from")
-        return sums
+        return result
 
     def synchronize(self) -> None:
         """Saves the counts and repeats pending removals. Call it before nodes stop responding and after they resume."""

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import urllib.error
 import urllib.request
+import warnings
 from contextlib import closing, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -192,6 +193,18 @@ def test_a_block_has_its_rule_and_its_counts(cluster):
     for rule, options in ("redis:GET stale", {}), ("redis:GET error", {"probability": 2}):
         with pytest.raises(ClusterError, match=r"stale|probability"), cluster.fault(rule, **options):
             pass
+
+
+def test_a_rule_without_a_hit_names_similar_requests(cluster, orrery, recwarn):
+    warnings.simplefilter("error")  # A test may expect no hit.
+    orrery("fault", "add", "redis:INCRBY:missed#2 error")
+    with cluster.fault("redis:INCR:missed error"):
+        for command in ("INCRBY missed 1", "INCR other", "GET unrelated"):
+            redis(cluster, command)
+    warning = recwarn.pop(UserWarning)
+    assert str(warning.message).endswith("similar requests that passed: redis:INCRBY:missed, redis:INCR:other")
+    assert warning.filename == __file__
+    assert "'redis:INCRBY:missed#2 error', although 1 matched its pattern" in orrery("fault", "clear").err
 
 
 def test_a_seed_repeats_the_selection(cluster):
