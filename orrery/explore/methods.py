@@ -5,6 +5,7 @@ from orrery.explore.job import Job
 from orrery.explore.job_cluster import REQUESTS_MAX
 from orrery.explore.observation import Observation, Target
 from orrery.explore.planning import RESOURCES_PER_OPERATION_MAX, list_truncated_operations, plan
+from orrery.explore.recovery import plan_kills, run_kill
 from orrery.explore.reruns import Baseline, run_trial
 from orrery.explore.results import Rerun
 from orrery.explore.settings import Settings
@@ -22,6 +23,7 @@ FAULTS = (*DEFAULT_FAULTS, RACE)
 def plan_trials(target: Target, run: Observation, other: Observation | None, settings: Settings) -> list[Trial]:
     """Returns the trials that the settings select. `other` is another run of the test, if there is one."""
     trials = plan(target.name, run, other, settings.kinds)
+    trials += plan_kills(target.name, run, other, settings)
     if settings.only_rule and other is not None:  # A rule's pattern is known only after a second run.
         return [trial for trial in trials if trial.rule == settings.only_rule]
     return trials
@@ -45,4 +47,6 @@ def list_omissions(target: Target, run: Observation, other: Observation | None, 
 
 def perform_trial(job: Job, settings: Settings, baseline: Baseline, trial: Trial, confirmations: int) -> Rerun:
     """Runs a trial by its method."""
+    if trial.method == "kill":
+        return run_kill(job, settings, baseline, trial, confirmations)
     return run_trial(job, settings, baseline, trial, confirmations)
