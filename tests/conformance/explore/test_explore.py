@@ -208,7 +208,36 @@ def test_a_logged_error_is_a_finding_only_for_a_write(project):
     )
     _, output, errors = project.run("explore", *LOST, "--jobs=1", "--", *PYTEST)
     assert findings_of(output).keys() == {"test_write", "test_frozen"}, errors
-    assert ("1 surfaced" in errors, "Frozen    test_it.py:" in errors) == (True, True), errors
+    assert ("1 suspicion" in errors, "Frozen    test_it.py:" in errors) == (True, True), errors
+
+
+def test_an_unlimited_wait_is_a_finding_only_if_the_call_or_the_test_has_a_limit(project):
+    project.write_tests(
+        "import pytest\n"
+        "def test_plain(): count_with_retry('a')\n"
+        "def test_second(): count_with_retry('b')\n"
+        "def test_poll(): call('BLPOP jobs 0.01')\n"
+        "@pytest.mark.timeout(60)\n"
+        "def test_limited(): count_with_retry('c')"
+    )
+    options = ("--json", "--faults=silence", "--jobs=1", "--hang-after=1s")
+    code, output, errors = project.run("explore", *options, "--", *PYTEST, "-p", "pytest_timeout")
+    assert (code, findings_of(output).keys()) == (1, {"test_poll", "test_limited"}), errors
+    assert (json.loads(output)["runs"], errors.count("warning: ")) == (3, 1), errors
+
+
+def test_the_clock_replaces_the_wait_for_an_expiry(project):
+    project.write_tests(
+        "def test_a():\n"
+        "    start_s = time.monotonic()\n"
+        "    count_with_retry('a')\n"
+        "    call('EXPIRE a 9')\n"
+        "    with open('runs', 'a') as file: print(call('EXISTS a'), time.monotonic() - start_s < 9, file=file)"
+    )
+    rule = "redis:EXPIRE:a#1 delay-response=10s"
+    code, output, errors = project.run("explore", "--jobs=1", "--only", rule, "--", *PYTEST)
+    assert (code, "1 tolerated" in output) == (0, True), output + errors
+    assert (project.path / "runs").read_text().splitlines() == ["1 True", "1 True", "0 True"]
 
 
 def test_a_replay_counts_in_each_body_and_allows_for_its_delay(project):
