@@ -13,6 +13,7 @@ from cluster.pipeline.faults.rule import KILL_KINDS
 from orrery.explore.agenda import NO_REQUESTS, NOT_SELECTED, Agenda, BaselineTask, TrialTask
 from orrery.explore.job import Job
 from orrery.explore.methods import perform_trial
+from orrery.explore.observation import Target
 from orrery.explore.progress import Progress
 from orrery.explore.reruns import run_baseline
 from orrery.explore.results import Exploration
