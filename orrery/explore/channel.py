@@ -7,8 +7,9 @@ Messages are lines of JSON. The plugin sends these events, and waits for a respo
     test-start     a test's setup starts, in the process `pid`.
     describe*      in a fork, Orrery's fixtures need the cluster's variables and addresses.
     reset*         in a fork, `clean_orrery` needs the starting state.
-    time-limit     pytest-timeout has a limit for the test.
-    body-start*    the fixtures are ready. Rules take effect.
+    time-limit     pytest-timeout has a limit for the test, or the test asserts one.
+    body-start*    the fixtures are ready. Rules take effect. The response can ask for an experiment with one call.
+    experiment*    a step of that experiment; see `orrery.explore.interruptions.experiment`.
     thread-error   an exception has ended a thread.
     body-end*      the test's function has returned or raised. Rules end.
     failure, skip  a phase of the test has failed, or was skipped.

@@ -12,7 +12,8 @@ from typing import Any
 from cluster.pipeline.faults.rule import KILL_KINDS
 from orrery.cli.cluster_arguments import add_cluster_arguments, add_http_argument
 from orrery.explore.explorer import Explorer
-from orrery.explore.methods import DEFAULT_FAULTS, FAULTS, RACE
+from orrery.explore.interruptions.planning import RACE
+from orrery.explore.methods import DEFAULT_FAULTS, FAULTS
 from orrery.explore.report.reporter import REPORT_OPTIONS, Reporter, add_report_arguments
 from orrery.explore.settings import Settings
 from orrery.explore.targets import validate_template

@@ -35,6 +35,19 @@ class Caller:
     """The `PATH:LINE` in that function."""
 
 
+class CallRecord(msgspec.Struct, array_like=True):
+    """A call from a pytest test into the application, during which the test made no other."""
+
+    function: str
+    number: int
+    """The position among the test's calls of the same function, from 1."""
+    start_s: float
+    end_s: float
+    """Like `start_s`, a Unix time."""
+    result: str
+    """A phrase such as `returns None` or `raises KeyError`."""
+
+
 class ErrorText(msgspec.Struct, frozen=True):
     """An exception in the test's process."""
 
@@ -76,6 +89,10 @@ class Observation:
     """The positions of those whose response the client library returns to the test function itself."""
     callers: dict[int, Caller] = field(default_factory=dict)
     """The known callers of the application's requests, by position. Only baselines under pytest have them."""
+    calls: list[CallRecord] = field(default_factory=list)
+    """The test's calls in the order of their ends. Only baselines under pytest have them."""
+    send_times: dict[int, list[float]] = field(default_factory=dict)
+    """The Unix times of those runs' writes to Python's sockets, by the socket's local port."""
     limits_duration: bool = False
     """Whether the test has a time limit of its own, such as that of pytest-timeout."""
     hits: int = 0

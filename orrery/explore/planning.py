@@ -93,7 +93,7 @@ def outlasts_expiry(requests: Sequence[LogEntry], delay_s: float) -> bool:
 def plan(test: str, run: Observation, other: Observation | None, kinds: Collection[str] = KINDS) -> list[Trial]:
     """Returns a trial for each distinct request of `run` and each fault. `other` reveals generated names."""
     groups, _ = _group_requests(run, other)
-    in_test_transaction = _find_requests_in_test_transactions(run.requests)
+    in_test_transaction = find_requests_in_test_transactions(run.requests)
     trials: dict[str, Trial] = {}  # By rule, because two groups can lead to the same one.
     for group in groups:
         for candidate, kind in _choose_faults(run, group, in_test_transaction):
@@ -282,7 +282,7 @@ def _add_margin(expiry_s: float) -> float:
     return math.ceil((expiry_s + EXPIRY_MARGIN_S) * 10) / 10  # Rounds up to a tenth of a second.
 
 
-def _find_requests_in_test_transactions(requests: Sequence[LogEntry]) -> set[int]:
+def find_requests_in_test_transactions(requests: Sequence[LogEntry]) -> set[int]:
     """Returns the positions of the requests in a transaction that the test's teardown rolls back.
 
     Such a transaction is open at the end of the body, and has a write or began before the body.

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from operator import attrgetter
 from pathlib import Path
+from typing import Protocol
 
 import msgspec
 
@@ -17,7 +18,7 @@ from orrery.explore.channel import Message, PluginConnection, PluginListener
 from orrery.explore.command_output import failure_of_command, failure_of_hang
 from orrery.explore.command_process import CommandProcess, describe_exit
 from orrery.explore.job_cluster import JobCluster
-from orrery.explore.observation import Caller, ErrorText, Failure, Observation
+from orrery.explore.observation import Caller, CallRecord, ErrorText, Failure, Observation
 from orrery.explore.pytest_plugin.connection import STACKS_SIGNAL, read_clock
 from orrery.explore.targets import Collection
 
@@ -53,6 +54,22 @@ class Origin(msgspec.Struct, array_like=True):
     sender: Sender
 
 
+class _Trace(msgspec.Struct):
+    """The records of a baseline in the event `body-end`. Their times are values of `read_clock`."""
+
+    origins: list[Origin] = []
+    calls: list[CallRecord] = []
+    sends: list[tuple[int, float]] = []
+
+
+class CallObserver(Protocol):
+    """Directs the plugin's experiment with one of a test's calls."""
+
+    def instruction(self) -> Message: ...
+
+    def respond(self, message: Message) -> Message: ...
+
+
 class PytestProcess:
     """A pytest process whose plugin has connected. It takes ownership of the process and the connection."""
 
@@ -79,6 +96,7 @@ class PytestProcess:
         """The number of messages that were received after the deadline."""
         self._lasting_processes: set[tuple[int, str]] = set()
         """The command's processes after the collection, which outlast the runs."""
+        self._experiment: CallObserver | None = None
         self.tests: frozenset[str] = frozenset()
         self.can_fork = False
         self.is_usable = True
@@ -117,8 +135,9 @@ class PytestProcess:
         self._process.take_output()
         self._connection.send(tests=tests, forks=forks, records_origins=records_origins, is_whole_suite=is_whole_suite)
 
-    def observe(self, rule: str, limit_s: float) -> Observation:
+    def observe(self, rule: str, limit_s: float, experiment: CallObserver | None = None) -> Observation:
         """Follows the next test, with a rule for its body unless `rule` is empty."""
+        self._experiment = experiment
         run = Observation()
         start_s = time.monotonic()
         is_recording = False
@@ -150,7 +169,7 @@ class PytestProcess:
             code = self._process.wait(POLL_S)
             self._fail(run, "pytest has stopped" if code is None else f"pytest {describe_exit(code)}")
         if is_recording:
-            self._end_body(run, [])
+            self._end_body(run, _Trace())
         run.duration_s = time.monotonic() - start_s
         if self._forks and self.is_usable:  # A daemon of the test would disturb the next runs.
             self._process.end_processes_except(self._lasting_processes)
@@ -205,10 +224,10 @@ class PytestProcess:
                 run.limits_duration = True
             case "body-start":
                 self._cluster.start_recording(rule)
-                self._respond(ok=True)
+                self._respond(experiment=self._experiment.instruction() if self._experiment else None)
                 return True
             case "body-end":
-                self._end_body(run, msgspec.convert(message["origins"], list[Origin]))
+                self._end_body(run, msgspec.convert(message, _Trace))
                 self._respond(ok=True)
                 return False
             case "thread-error" | "tasks":
@@ -220,9 +239,12 @@ class PytestProcess:
                 run.status = "failed"
             case "skip" if run.failure is None:
                 run.status = "skipped"
+            case "experiment" if self._experiment is not None:
+                self._respond(**self._experiment.respond(message))
         return is_recording
 
-    def _end_body(self, run: Observation, origins: Sequence[Origin]) -> None:
+    def _end_body(self, run: Observation, trace: _Trace) -> None:
+        origins = trace.origins
         run.ended = time.time()
         offset_s = run.ended - read_clock()
         for origin in origins:
@@ -231,6 +253,12 @@ class PytestProcess:
         has_real_clock = all(abs(run.ended - origin.time) < CLOCK_DIFFERENCE_S_MAX for origin in origins)
         if has_real_clock:
             attribute_requests(run, origins)
+        for call in trace.calls:
+            call.start_s += offset_s
+            call.end_s += offset_s
+        run.calls = trace.calls
+        for port, sent_s in trace.sends:
+            run.send_times.setdefault(port, []).append(sent_s + offset_s)
 
     def _fail(self, run: Observation, message: str) -> None:
         if run.failure is None:

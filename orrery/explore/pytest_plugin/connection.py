@@ -15,6 +15,8 @@ SOCKET_VARIABLE = "_ORRERY_EXPLORE_SOCKET"
 PACKAGE = "orrery_explore"
 STACKS_SIGNAL = signal.SIGVTALRM
 """The signal that makes a test process write its threads' stacks. Task queues use SIGUSR1 and SIGUSR2 themselves."""
+DIES = "dies"
+"""The result of a call whose process has ended without a report."""
 
 read_clock = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 """Returns the seconds of a clock that all processes share, and that freezegun and time-machine leave alone."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import faulthandler
 import gc
+import inspect
 import os
+import re
 import signal
 import sys
 import threading
@@ -19,14 +21,17 @@ from typing import Any
 import pytest
 from _pytest.runner import runtestprotocol
 
+from .calls import CallRecorder
 from .connection import STACKS_SIGNAL, Connection
 from .failures import describe_errors, describe_failure
 from .log_checks import mark_logger_mocks
 from .logged_errors import LoggedErrors, record_logged_errors
 from .origins import record_origins
 from .tasks import inspect_tasks, report_unhandled_task_errors
+from .twin import Experiment
 
 _MODULES_WITH_IDLE_THREADS = ("_pytest.", "pytest_rerunfailures", "pytest_retry", "tqdm.")
+_DURATION = re.compile(r"(?i)elapsed|duration|\btook\b|\b(?:monotonic|perf_counter|time)\(\)")
 
 
 class _Session:
@@ -74,16 +79,23 @@ class _Session:
 
     @contextmanager
     def _body(self, item: pytest.Item) -> Iterator[None]:
-        self._connection.call("body-start")
+        if _asserts_duration(item):
+            self._connection.send("time-limit")
+        instruction = self._connection.call("body-start").get("experiment")
+        recorder = CallRecorder(item)
         pid = getpid()
         with ExitStack() as stack:
             origins = stack.enter_context(record_origins(item)) if self._records_origins else []
+            if self._records_origins:
+                stack.enter_context(recorder.recording())
+            elif instruction:
+                stack.enter_context(Experiment(item, self._connection, instruction).tracing())
             try:
                 yield
             finally:
                 if getpid() != pid:  # A fork of the test has called `sys.exit`.
                     os._exit(0)
-                self._connection.call("body-end", origins=origins)
+                self._connection.call("body-end", origins=origins, calls=recorder.calls, sends=recorder.sends)
 
 
 class Replaying(_Session):
@@ -245,6 +257,24 @@ class Exploring(_Session):
             self._body_pid = 0
             if threading.excepthook is report_thread_error:  # The test's own hook lasts until its teardown.
                 threading.excepthook = previous
+
+
+def _asserts_duration(item: Any) -> bool:
+    """Returns whether the test function has an assertion with an upper bound on the elapsed time."""
+    try:
+        lines = inspect.getsource(item.function).splitlines()
+    except Exception:  # noqa: BLE001 - the item has no function, or a fake file system hides its source
+        return False
+    for line in lines:
+        statement = line.strip()
+        smaller_side = ""
+        if statement.startswith("assert "):
+            smaller_side, _, _ = statement.rpartition("<")
+        elif statement.startswith("self.assertLess"):
+            smaller_side, _, _ = statement.partition(",")
+        if _DURATION.search(smaller_side):
+            return True
+    return False
 
 
 def _is_fixture_of_application(definition: Any) -> bool:

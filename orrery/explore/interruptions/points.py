@@ -1,0 +1,97 @@
+"""Finds the requests of a call before which an interruption can matter."""
+
+import re
+from bisect import bisect_left
+from collections.abc import Iterator
+from operator import attrgetter
+from typing import Literal, NamedTuple, TypeAlias
+
+from cluster.pipeline.log_entry import LogEntry
+from orrery.explore.observation import CallRecord, Observation
+from orrery.explore.planning import hints_of, is_applied_write, is_significant
+
+Cause: TypeAlias = Literal["crash", "error", "race"]
+
+_ID_COUNTER = re.compile(r"(?i)(?:^|[^a-z])(?:ids?|seq|sequence)(?:$|[^a-z])")
+
+
+class Point(NamedTuple):
+    """The positions of two requests in a run, between which a call is interrupted."""
+
+    previous: int | None
+    """The call's last write, or for a race its last request. It is None before the call's first write."""
+    position: int
+
+
+def find_positions(run: Observation, call: CallRecord) -> range:
+    """Returns the positions of the requests that arrived during a call."""
+    start = bisect_left(run.requests, call.start_s, key=attrgetter("time"))
+    end = bisect_left(run.requests, call.end_s, key=attrgetter("time"))
+    return range(start, end)
+
+
+def is_lasting_write(entry: LogEntry) -> bool:
+    """Returns whether a request has changed the data. A counter of IDs is no data, because a gap in it is harmless."""
+    is_new_id = entry.operation.startswith("INCR") and any(map(_ID_COUNTER.search, entry.resources))
+    return is_significant(entry) and is_applied_write(entry) and not is_new_id
+
+
+def is_write(entry: LogEntry) -> bool:
+    """Returns whether a request has changed the data, or will change it with the commit of its transaction."""
+    is_pending = hints_of(entry).is_in_transaction and entry.access == "write" and is_significant(entry)
+    return is_pending or is_lasting_write(entry)
+
+
+def find_points(run: Observation, positions: range, cause: Cause) -> list[Point]:
+    """Returns the points of the call that has sent the requests at `positions`."""
+    if cause == "race":
+        return list(_find_race_points(run, positions))
+    steps = list(_find_atomic_steps(run, positions))
+    if cause == "crash":
+        return steps[1:]
+    return steps if len(steps) > 1 else []  # The handler of the first write's error can perform a later step.
+
+
+def _find_atomic_steps(run: Observation, positions: range) -> Iterator[Point]:
+    """Yields the start of each write, committed transaction or pipeline. A crash cannot divide any of them."""
+    previous = None
+    transaction_starts: dict[str, int] = {}  # The first write of each connection's open transaction.
+    for position in positions:
+        entry = run.requests[position]
+        if hints_of(entry).is_in_transaction:
+            if is_write(entry):
+                transaction_starts.setdefault(entry.connection, position)
+            continue
+        start = transaction_starts.pop(entry.connection, position)
+        if not is_lasting_write(entry):
+            continue
+        if previous is None:
+            yield Point(None, start)
+        elif not _is_same_pipeline(run, previous, position):
+            encloses_previous = start < previous
+            yield Point(previous, position if encloses_previous else start)
+        previous = position
+
+
+def _find_race_points(run: Observation, positions: range) -> Iterator[Point]:
+    """Yields each write that can depend on an earlier request of the call."""
+    previous = None
+    for position in positions:
+        entry = run.requests[position]
+        if not is_significant(entry):
+            continue
+        if previous is not None and is_write(entry) and not _is_same_pipeline(run, previous, position):
+            yield Point(previous, position)
+        previous = position
+
+
+def _is_same_pipeline(run: Observation, earlier: int, later: int) -> bool:
+    """Returns whether two Redis commands were sent by one write to the socket, which no crash can divide."""
+    first = run.requests[earlier]
+    second = run.requests[later]
+    if first.protocol != "redis" or first.connection != second.connection:
+        return False
+    _, _, port = first.connection.rpartition(":")
+    send_times = run.send_times.get(int(port), [])
+    earlier_sends = bisect_left(send_times, first.time)
+    return earlier_sends > 0 and bisect_left(send_times, second.time) == earlier_sends
