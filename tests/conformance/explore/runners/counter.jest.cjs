@@ -1,0 +1,2 @@
+jest.retryTimes(2);
+require("./suite.cjs")({ describe, it, beforeAll, beforeEach, afterEach });

@@ -1,0 +1,1 @@
+require("./suite.cjs")({ describe, it, beforeAll: before, beforeEach, afterEach });
