@@ -12,6 +12,7 @@ variables control it:
 import json
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import Literal
 
@@ -68,7 +69,15 @@ def read_report(events: Iterable[Event], command: Sequence[str]) -> Report:
                 target = Target(event.test, tuple(command), needs_selection=True)
                 report.tests[event.test] = ReportedTest(target)
             _apply(event, report.tests[event.test])
+    if _have_run_in_parallel(report.tests.values()):
+        for test in report.tests.values():
+            test.enclosing = test.body
     return report
+
+
+def _have_run_in_parallel(tests: Iterable[ReportedTest]) -> bool:
+    bodies = sorted(test.body for test in tests if test.has_passed)
+    return any(later.start < earlier.end for earlier, later in pairwise(bodies))
 
 
 def _apply(event: Event, test: ReportedTest) -> None:

@@ -33,7 +33,7 @@ class ReportedTest:
     body: Period = field(default_factory=Period)
     """The time in which the test itself ran. A limit is infinite until the runner has reported it."""
     enclosing: Period | None = None
-    """A time that has all of the test's requests. It is set only if `body` is not exact."""
+    """A time that has all of the test's requests, and others. It is None if `body` has exactly the test's own."""
     is_skipped: bool = False
     failure: Failure | None = None
     """The first failure."""
@@ -91,17 +91,17 @@ def _without_faults_in_hooks(entry: LogEntry, body: Period) -> LogEntry:
 def run_in_suite(test: ReportedTest, suite: Observation, logged_until: float) -> Observation | None:
     """Returns a test's part of the whole command's run, or None if it has passed and its requests are not known.
 
-    The part also has the requests of the tests that ran at the same time. `suite` lacks those after `logged_until`.
+    `suite` lacks the requests after the Unix time `logged_until`.
     """
     if test.is_skipped:
         return Observation(status="skipped")
     if not test.has_passed:
         failure = test.failure or Failure(message="the runner ended during the test")
         return Observation(status="failed", failure=failure, output=failure.output)
-    requests = test.body.select(suite.requests)
-    enclosing = test.enclosing or test.body
-    may_have_requests = enclosing.end > logged_until or bool(enclosing.select(suite.requests))
-    if may_have_requests and not requests:
+    period = test.enclosing or test.body
+    requests = period.select(suite.requests)
+    may_have_foreign_requests = test.enclosing is not None and bool(requests)
+    if may_have_foreign_requests or period.end > logged_until:
         return None
     return Observation(
         requests=requests,

@@ -4,7 +4,10 @@
 const report = require("./report.cjs");
 
 const TIMEOUT_MS_DEFAULT = 5000;
-const REMOVED_OPTIONS = ["--coverage", "--collectCoverage", "--watch", "--watchAll", "--bail", "-b"];
+const REMOVED_OPTIONS = [
+  ...["--coverage", "--collectCoverage", "--watch", "--watchAll"],
+  ...["--bail", "-b", "--maxWorkers", "--max-workers", "-w", "--runInBand", "-i"],
+];
 
 function* testsOf(block, titles) {
   for (const child of block.children) {
@@ -84,7 +87,7 @@ module.exports.adapt = (packageDir) => {
   } catch {
     return; // Jest is older than version 27, and is explored as a whole.
   }
-  const options = [`--testRunner=${__filename}`, "--coverage=false", "--bail=0", "--forceExit"];
+  const options = [`--testRunner=${__filename}`, "--coverage=false", "--bail=0", "--runInBand", "--forceExit"];
   if (report.selectedTest) {
     options.push(`--testSequencer=${require.resolve("./sequencer.cjs")}`);
   }

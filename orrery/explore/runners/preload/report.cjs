@@ -110,7 +110,7 @@ function replaceOptions(names, additions) {
   const kept = [];
   let followsRemoved = false;
   for (const argument of process.argv.splice(2)) {
-    const isValue = followsRemoved && /^(\d+|true|false)$/.test(argument);
+    const isValue = followsRemoved && /^(\d+%?|true|false)$/.test(argument);
     followsRemoved = names.includes(argument.split("=")[0]);
     if (!followsRemoved && !isValue) {
       kept.push(argument);

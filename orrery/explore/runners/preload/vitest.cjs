@@ -4,7 +4,10 @@
 const report = require("./report.cjs");
 const Sequencer = require("./sequencer.cjs");
 
-const REMOVED_OPTIONS = ["--coverage", "--coverage.enabled", "--watch", "-w", "--run", "--ui"];
+const REMOVED_OPTIONS = [
+  ...["--coverage", "--coverage.enabled", "--watch", "-w", "--run", "--ui"],
+  ...["--fileParallelism", "--file-parallelism", "--no-file-parallelism"],
+];
 
 module.exports = class Reporter {
   onInit(vitest) {
@@ -23,6 +26,6 @@ module.exports.adapt = () => {
   if (process.argv[2] === "watch" || process.argv[2] === "dev") {
     process.argv[2] = "run";
   }
-  const options = ["--run", "--coverage.enabled=false", "--reporter=default", `--reporter=${__filename}`];
-  report.replaceOptions(REMOVED_OPTIONS, options);
+  const reporters = ["--reporter=default", `--reporter=${__filename}`];
+  report.replaceOptions(REMOVED_OPTIONS, ["--run", "--coverage.enabled=false", "--no-file-parallelism", ...reporters]);
 };
