@@ -9,7 +9,7 @@ from collections import Counter
 from typing import NamedTuple
 
 from cluster.pipeline.faults.rule import DELAY_KINDS, SILENCE, Rule
-from orrery.explore.command_output import _reports_failed_assertion
+from orrery.explore.command_output import reports_failed_assertion
 from orrery.explore.error_matching import is_caused_by_fault, mentions_error_of, mentions_fault
 from orrery.explore.evidence import Evidence, accumulates, find_faulted_position
 from orrery.explore.observation import Failure, Observation
@@ -164,7 +164,7 @@ def _was_logged(evidence: Evidence, failure: Failure) -> bool:
 
 def _is_assertion(failure: Failure) -> bool:
     if not failure.errors:
-        return any(map(_reports_failed_assertion, failure.output.splitlines()))
+        return reports_failed_assertion(failure.output)
     types = failure.errors[0].types
     return "AssertionError" in types or "Failed" in types
 

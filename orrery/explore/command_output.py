@@ -20,8 +20,6 @@ _FAILURE_LINES = (
 _ASSERTION = re.compile(r"Assertion(?:Failed)?Error|ComparisonFailure|Error: \s{0,16}Not equal")
 _GO_MESSAGE = re.compile(r"_test\.go:[0-9]{1,9}: ")
 _EXPECTATION = re.compile(r"\b(?:want|expected)\b")
-_UNHANDLED = re.compile(r"Exception in thread|above exception")
-_SERVER_STATUS = re.compile(r"(?<![\w.:])50[0234](?!\w|[.:][0-9])")
 _COLOR = re.compile(r"\x1b\[[0-9;]{0,20}m")
 _PASSED = re.compile(r"[✓✔√]|ok\b|(?:--- )?PASS\b|=== (?:RUN|PAUSE|CONT|NAME)\b|# Subtest: ")
 """The start of a line that reports a test's start or success."""
@@ -59,22 +57,12 @@ def _find_failure_line(lines: list[str]) -> str | None:
     return None
 
 
-def without_application_log(output: str) -> str:
-    """Returns the output from the line of the first failure on, if an assertion has failed. Otherwise returns all.
-
-    All is also returned if the error may have reached the test in another way: as the end of a thread, as the context
-    of the assertion, or as an HTTP status.
-    """
-    lines = output.splitlines()
-    if not any(_reports_failed_assertion(line) for line in lines):
-        return output
-    first = next(number for number, line in enumerate(lines) if _ASSERTION.search(line) or _GO_MESSAGE.search(line))
-    report = "\n".join(lines[first:])
-    may_have_reached_test = _UNHANDLED.search(output) or _SERVER_STATUS.search(report)
-    return output if may_have_reached_test else report
+def reports_failed_assertion(output: str) -> bool:
+    """Returns whether a command's output has a failed assertion."""
+    return any(_is_failed_assertion(line) for line in output.splitlines())
 
 
-def _reports_failed_assertion(line: str) -> bool:
+def _is_failed_assertion(line: str) -> bool:
     if _ASSERTION.search(line):
         return True
     return bool(_GO_MESSAGE.search(line) and _EXPECTATION.search(line))

@@ -18,7 +18,7 @@ from typing import Any
 from orrery.explore.observation import Target
 from orrery.explore.reruns import Runner, run_baseline
 from orrery.explore.settings import Settings
-from orrery.project.file import find_project
+from orrery.project.binding import find_project
 from plugin.errors import OperatorError
 
 _CLONE_NEWUSER = 0x10000000
