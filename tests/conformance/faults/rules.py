@@ -7,7 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
+
 from cluster.pipeline.faults.messages import NewRule
+from cluster.pipeline.faults.rule import BASE_KINDS
 from cluster.pipeline.log_entry import LogEntry
 from orrery.faults.client import FaultClient
 from orrery.requests.cluster_log import local_nodes
@@ -34,16 +37,27 @@ class AddedRule:
         (status,) = (each for each in self._client.read().rules if each.id == self._id)
         return status.hits
 
-    def entries(self) -> list[LogEntry]:
-        """Returns the finished requests with their hints, in the order of their arrival."""
+    def entries(self, *, with_derived_kinds: bool = False) -> list[LogEntry]:
+        """Returns the finished requests in the order of their arrival. By default, their hints list only the faults
+        that the protocol itself declares.
+        """
         self._entries += [entry for node in self._nodes for entry in node.read()]
-        return sorted(self._entries, key=lambda entry: entry.time)
+        entries = sorted(self._entries, key=lambda entry: entry.time)
+        return entries if with_derived_kinds else [_without_derived_kinds(entry) for entry in entries]
 
     def close(self) -> None:
         """Removes all rules, and ends their delays."""
         self._client.clear()
         for node in self._nodes:
             node.renew(Lease("test", 0.0))
+
+
+def _without_derived_kinds(entry: LogEntry) -> LogEntry:
+    if not entry.hints:
+        return entry
+    kinds = [kind for kind in entry.hints.kinds if kind not in BASE_KINDS]
+    worthwhile_kinds = [kind for kind in entry.hints.worthwhile_kinds if kind not in BASE_KINDS]
+    return replace(entry, hints=replace(entry.hints, kinds=kinds, worthwhile_kinds=worthwhile_kinds))
 
 
 @contextmanager

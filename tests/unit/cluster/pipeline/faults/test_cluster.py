@@ -15,6 +15,7 @@ from cluster.pipeline.faults.config import FaultsSection
 from cluster.pipeline.faults.distribution import ClusterFaults
 from cluster.pipeline.faults.http import HttpFaultSupport
 from cluster.pipeline.faults.pages import FaultPages
+from cluster.pipeline.faults.rule import BASE_KINDS, Rule
 from cluster.pipeline.permissions import PUBLIC
 from cluster.pipeline.request_log import RequestLog
 from cluster.pipeline.rest import RestDispatcher
@@ -318,3 +319,39 @@ async def test_a_faulted_request_is_freed_without_the_garbage_collector(nodes, f
         assert observer.request() is None
     finally:
         gc.enable()
+
+
+async def test_an_outage_fails_all_matches_from_its_nth_on_all_nodes(nodes, booked):
+    a, b = nodes
+    await a.call("POST", rule="seats:Book:A*#2 outage")
+    await a.call("POST", rule="seats:Book:A*#4 error")
+    responses = [await node.book(seat) for node, seat in [(a, "A1"), (b, "A2"), (a, "A3"), (b, "A4"), (b, "A5")]]
+    assert responses == ["booked", "no response", "no response", "Busy", "no response"]
+    assert (await a.book("B1"), booked) == ("booked", ["A1", "B1"])
+
+
+async def test_silence_holds_no_memory_for_a_client_that_has_left(nodes, booked):
+    node = nodes[0]
+    await node.call("POST", rule="seats:Book silence")
+    delays = node.faults.injector._delays
+    waiting = asyncio.create_task(node.book("A1"))
+    await until(lambda: delays.withheld_bytes)
+    waiting.cancel()
+    await until(lambda: not delays.withheld_bytes)
+    assert booked == ["A1"]
+
+
+@pytest.mark.parametrize("fault", ["kill-client", "kill-client-after"])
+async def test_a_cluster_without_a_command_rejects_a_kill(nodes, fault):
+    response = await nodes[0].call("POST", rule=f"seats:Book {fault}")
+    assert response.startswith(f"400 {fault} needs the cluster of `orrery run` or `orrery explore`")
+    response = await nodes[0].call("POST", rule=f"seats:Book {fault}", pid=1)
+    assert response.startswith("400 Object contains unknown field")
+
+
+async def test_a_node_names_derived_faults_only_in_fields_that_release_0_5_ignores(nodes):
+    injector = nodes[0].faults.injector
+    coverage = injector.coverage(Rule.parse("seats:Book error"))
+    (operation,) = injector.operations()
+    assert BASE_KINDS.keys().isdisjoint([*coverage.kinds, *operation.faults])
+    assert coverage.derived_kinds == operation.derived_kinds == ["silence", "outage"]
