@@ -297,7 +297,7 @@ for url in {urls}:
 """
 NODE_CALLS = {
     "fetch": "fetch(url, {method: 'POST'})",
-    "http": "new Promise((ok, fail) => http.request(url, {method: 'POST'}, r => ok(r.resume())).on('error', fail).end())",
+    "http": "new Promise((ok, fail) => http.request(url, {method: 'POST'}, ok).on('error', fail).end())",
 }
 
 

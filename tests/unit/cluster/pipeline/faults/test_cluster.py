@@ -330,15 +330,16 @@ async def test_an_outage_fails_all_matches_from_its_nth_on_all_nodes(nodes, book
     assert (await a.book("B1"), booked) == ("booked", ["A1", "B1"])
 
 
-async def test_silence_holds_no_memory_for_a_client_that_has_left(nodes, booked):
+async def test_silence_holds_a_limited_number_of_requests_until_the_rules_are_cleared(nodes, booked, monkeypatch):
+    monkeypatch.setattr("cluster.pipeline.faults.fault.SILENCED_REQUESTS_MAX", 1)
     node = nodes[0]
     await node.call("POST", rule="seats:Book silence")
-    delays = node.faults.injector._delays
     waiting = asyncio.create_task(node.book("A1"))
-    await until(lambda: delays.withheld_bytes)
-    waiting.cancel()
-    await until(lambda: not delays.withheld_bytes)
-    assert booked == ["A1"]
+    await until(lambda: booked)
+    assert await node.book("A2") == "booked"
+    assert not waiting.done()
+    (rule,) = (await node.call("DELETE"))["rules"]
+    assert (await waiting, rule["matches"], rule["hits"]) == ("booked", 2, 1)
 
 
 @pytest.mark.parametrize("fault", ["kill-client", "kill-client-after"])
