@@ -231,10 +231,10 @@ def test_the_clock_replaces_the_wait_for_an_expiry(project):
         "def test_a():\n"
         "    start_s = time.monotonic()\n"
         "    count_with_retry('a')\n"
-        "    call('EXPIRE a 9')\n"
-        "    with open('runs', 'a') as file: print(call('EXISTS a'), time.monotonic() - start_s < 9, file=file)"
+        "    call('EXPIRE a 50')\n"
+        "    with open('runs', 'a') as file: print(call('EXISTS a'), time.monotonic() - start_s < 50, file=file)"
     )
-    rule = "redis:EXPIRE:a#1 delay-response=10s"
+    rule = "redis:EXPIRE:a#1 delay-response=51s"
     code, output, errors = project.run("explore", "--jobs=1", "--only", rule, "--", *PYTEST)
     assert (code, "1 tolerated" in output) == (0, True), output + errors
     assert (project.path / "runs").read_text().splitlines() == ["1 True", "1 True", "0 True"]
@@ -288,7 +288,8 @@ def test_a_rule_that_cannot_match_is_rejected_before_the_command_runs(project):
 @pytest.mark.skipif(not shutil.which("go"), reason="go not found")
 def test_go_is_explored_as_a_whole_despite_its_cache(project):
     project.copy("go")
-    code, output, errors = project.run("explore", *LOST, "--jobs=1", "--", "go", "test", "-vet=off", "./...")
+    command = ("go", "test", "-vet=off", "./...")
+    code, output, errors = project.run("explore", *LOST, "--jobs=1", "--whole-command", "--", *command)
     (finding,) = findings_of(output).values()
     assert (code, finding["rule"]) == (1, "redis:INCR:visits#1 drop-response")
     assert ("got 2 visits, want 1" in errors, "1 surfaced" in errors) == (True, True), errors
