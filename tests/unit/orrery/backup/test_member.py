@@ -1,13 +1,16 @@
 """Preconditions for restoring a single member."""
 
+import time
 from pathlib import Path
 
 import pytest
 
-from orrery.backup.manifest import BackedUpCluster, Manifest
+from orrery.backup.clock import require_no_future_data
+from orrery.backup.manifest import BackedUpCluster, Manifest, ServiceBackupRecord
 from orrery.backup.member import compute_restore_generation, member_config, reason_to_skip, restore_member
 from orrery.backup.repository import Repository
 from orrery.backup.storage import FolderStorage
+from plugin.backup.files import GroupRecord
 from plugin.errors import OperatorError
 
 
@@ -40,6 +43,17 @@ async def test_only_a_database_counts_as_the_data_of_postgres(tmp_path: Path, mo
 def test_stateless_service_cannot_be_restored() -> None:
     with pytest.raises(OperatorError, match="lock stores no data"):
         member_config("lock")
+
+
+def test_a_member_rejects_data_from_the_future() -> None:
+    def manifest(taken_s: float) -> Manifest:
+        group = GroupRecord("kv/state", 1, 1, (0, int(taken_s * 1000)))
+        cluster = BackedUpCluster("token", "small", False, ["kv"], {})
+        return Manifest(2, "backup", "", cluster, {"kv": ServiceBackupRecord(["kv-1"], {1: group})}, clock_offset_s=900)
+
+    require_no_future_data(manifest(time.time() - 1000), "kv")
+    with pytest.raises(OperatorError, match="members keep real time"):
+        require_no_future_data(manifest(time.time()), "kv")
 
 
 def test_another_cluster_token_separates_two_restores_of_one_backup(monkeypatch: pytest.MonkeyPatch) -> None:

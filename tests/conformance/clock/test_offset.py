@@ -1,0 +1,107 @@
+"""The interfaces of the clock, and its offset across resets, restarts and backups."""
+
+import json
+import time
+from contextlib import closing
+from datetime import timedelta
+
+import pytest
+
+from orrery.main import main
+from orrery.testing import Cluster, ClusterError
+from tests.conformance.clock.apis import Apis, Queue, request
+from tests.conformance.clusters import ClusterFailed, OrreryCluster
+from tests.unit.free_ports import AUTO_PORT_RANGE
+
+SERVICES = "kv,cache,broker"
+SMALL = ("--profile", "small")
+
+
+@pytest.fixture(autouse=True)
+def port_range(monkeypatch):
+    monkeypatch.setenv("ORRERY_PORT_RANGE", AUTO_PORT_RANGE)
+
+
+def apis_of(cluster):
+    return Apis(json.loads(cluster.command("env", "--json")))
+
+
+def test_the_command_the_fixture_and_the_api_move_one_clock(capsys):
+    with Cluster(["cache"]) as cluster:
+        apis = Apis(cluster.env)
+        assert main(["clock", "advance", "1d15m", "--data-dir", cluster.data_dir]) == 0
+        assert "1d15m0s ahead" in capsys.readouterr().out
+        cluster.advance_clock(timedelta(seconds=60))
+        assert apis.clock({"advance": "30s"}).status == 200
+        assert apis.clock({"advance": 10}).json()["offset_s"] == 87_400
+        for invalid in ("-1s", -1, "15", "soon", "", "40000d", 1e300, None):
+            assert apis.clock({"advance": invalid}).status == 400, invalid
+        assert request("POST", f"{cluster.env['ORRERY_FAULTS_URL']}/clock", {"advance": 1}, "wrong").status == 403
+        with pytest.raises(ClusterError, match="cannot go back"):
+            cluster.advance_clock(-1)
+        assert main(["clock", "show", "--json", "--data-dir", cluster.data_dir]) == 0
+        reading = json.loads(capsys.readouterr().out)
+        assert reading["offset_s"] == 87_400
+        assert reading["now"] == pytest.approx(time.time() + 87_400, abs=600)
+
+
+def test_a_reset_returns_to_real_time_unless_it_keeps_data():
+    with Cluster(["kv", "cache"]) as cluster:
+        apis = Apis(cluster.env)
+        for _ in range(3):  # The later resets switch to a standby.
+            cluster.advance_clock("1h")
+            assert apis.offset_s() == 3600
+            cluster.reset()
+        cluster.advance_clock("1h")
+        cluster.reset(keep=["cache"])
+        assert apis.offset_s() == 3600
+        cluster.reset(keep=["kv"])
+        assert apis.offset_s() == 3600
+        cluster.reset()
+        assert apis.offset_s() == 0
+
+
+def test_a_cluster_of_several_processes_refuses():
+    with Cluster(["cache"], profile="standard") as cluster:
+        with pytest.raises(ClusterError, match="--profile small"):
+            cluster.advance_clock("1s")
+        response = Apis(cluster.env).clock({"advance": "1s", "yes": True})
+        assert response.status == 409
+        assert b"--profile small" in response.data
+
+
+def test_time_does_not_go_back_after_a_restart_or_a_restore(tmp_path):
+    def assert_the_rest_expires(cluster):
+        apis = apis_of(cluster)
+        assert apis.offset_s() == 3000
+        queue = Queue(apis, "jobs")
+        assert 0 < apis.redis("TTL", "session") <= 600
+        assert apis.has_key("leader")
+        assert queue.receive() == []
+        cluster.command("clock", "advance", "11m", "--yes")
+        assert apis.redis("DBSIZE") == 0
+        assert not apis.has_key("leader")
+        assert queue.receive() == ["a"]
+
+    backups = str(tmp_path / "backups")
+    with closing(OrreryCluster(tmp_path / "original", services=SERVICES, options=SMALL)) as original:
+        apis = apis_of(original)
+        apis.redis("SET", "session", 1, "EX", 3600)
+        apis.put_with_lease("leader", 3600)
+        queue = Queue(apis, "jobs", VisibilityTimeout="3600")
+        queue.send("a")
+        assert queue.receive() == ["a"]
+        with pytest.raises(ClusterFailed, match="--yes"):
+            original.command("clock", "advance", "1h")
+        assert apis.clock({"advance": "1h"}).status == 428
+        assert apis.clock({"advance": "50m", "yes": True}).status == 200
+        original.command("backup", backups)
+        original.command("kill", "kv-1")
+        original.command("start", "kv-1")
+        assert_the_rest_expires(original)
+    assert (
+        main(["restore", backups, "--data-dir", str(tmp_path / "restored"), "--port-base", str(original.port_base)])
+        == 0
+    )
+    with closing(OrreryCluster(tmp_path / "restored", services=SERVICES, options=SMALL)) as restored:
+        assert_the_rest_expires(restored)
