@@ -78,6 +78,8 @@ def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) 
     if directory.processes_dir.exists():
         extra_settings["faults.processes_dir"] = str(directory.processes_dir)
     if state.profile == "small":
+        extra_settings["clock.single_process"] = True
+        extra_settings["clock.temporary"] = state.is_temporary
         # Without it, the first registration waits until gossip has found the registry.
         extra_settings["registration.endpoints"] = [
             str(other.address("client")) for other in cluster_nodes(state) if other.service.name == "registry"

@@ -25,6 +25,7 @@ from orrery.addresses.standard_ports import chosen_numbers
 from orrery.chaos import faults
 from orrery.cli.node_selection import find_leader
 from orrery.cli.up import REGISTERED_S_MAX, wait_until_registered
+from orrery.clock import client as clock
 from orrery.monitoring import status
 from orrery.project import http_option
 from orrery.project.aws_files import aws_isolation
@@ -193,6 +194,7 @@ class Controller:
             state.port_base = self._cleanup.enter_context(reservation)
         if http:
             http_option.enable_loopback_proxy(state)
+        state.is_temporary = True
         self._initial = state
         self._cleanup.callback(self._kill_all)
         self._cleanup.callback(self._end_commands)
@@ -277,6 +279,10 @@ class Controller:
 
     def remove_fault(self, rule_id: str) -> Mapping[str, int | str]:
         return self._rules.remove(rule_id)
+
+    def advance_clock(self, duration: float | str) -> None:
+        self._start_remaining_services()
+        clock.advance(str(self._directory.root), clock.parse_seconds(duration))
 
     def kill(self, nodes: Sequence[str]) -> None:
         self._rules.synchronize()

@@ -84,6 +84,8 @@ class ClusterState:
     """The standard ports that were moved or turned off, by name. None if the cluster serves no standard ports."""
     ports_are_public: bool = False
     """Whether the standard ports listen on all interfaces, as in a container. The nodes' own ports never do."""
+    is_temporary: bool = False
+    """Whether the cluster belongs to `orrery run`, `orrery explore` or the fixtures, which delete it."""
     unknown: dict[str, object] = field(default_factory=dict)
     """The fields in the state file that this release does not recognize, written by a later release."""
 
@@ -217,7 +219,7 @@ class ClusterDirectory:
         version = FORMAT_WITH_USERS if state.users_keys_file else FORMAT
         document = {"format": version, **cast("dict[str, object]", asdict(state))}
         del document["unknown"]
-        for name in ("member_ids", "left", "users_keys_file", "dev", "ports_are_public"):
+        for name in ("member_ids", "left", "users_keys_file", "dev", "ports_are_public", "is_temporary"):
             if not document[name]:
                 del document[name]  # Release 0.2 rejects unknown fields.
         if state.ports is None:

@@ -9,6 +9,7 @@ from xxhash import xxh3_64_hexdigest
 
 from cluster.telemetry.series import Distribution
 from runtime import Clock, Randomness
+from runtime.clock_offset import ClockOffset
 from services.gateway.auth.browser_tokens import BrowserTokenFilter
 from services.gateway.auth.providers import AuthProviders
 from services.gateway.breakers import BreakerFilter
@@ -90,6 +91,7 @@ class ChainContext:
     verifies_certificates: bool = False
     """Whether clients present certificates."""
     aws: AwsContext = field(default_factory=AwsContext)
+    clock_offset: ClockOffset = field(default_factory=ClockOffset)
 
 
 def build_route_chains(
@@ -123,7 +125,8 @@ def _make_chain(
         # First, so that a hit skips all other handlers. The name separates routes that serve the same URL differently.
         edits_hash = xxh3_64_hexdigest(repr(route.request_headers).encode())
         cache_name = f"{route.upstream}{route.rewrite}#{edits_hash}"
-        wrappers.append(partial(CacheHandler, cache_name, route.cache, context.replies, context.clock, watching))
+        clock = context.clock_offset.shift_monotonic(context.clock)  # Upstreams send real dates.
+        wrappers.append(partial(CacheHandler, cache_name, route.cache, context.replies, clock, watching))
     if route.compression is not None:
         # After the cache, so that the cache stores compressed responses.
         wrappers.append(partial(CompressionHandler, route.compression))
@@ -171,7 +174,7 @@ def _make_filters(
     anonymous_limits = [(options, limiter) for options, limiter in limits if options.by != "principal"]
     if anonymous_limits:
         # Before `auth`, so that attempts to guess tokens and keys are limited too.
-        filters.append(RateLimitFilter(anonymous_limits, clock))
+        filters.append(RateLimitFilter(anonymous_limits, context.clock_offset.shift(clock)))
     if route.auth is not None:
         if route.auth.cookie or route.auth.query:
             # Moves the token to the header that the next filter reads.
@@ -183,7 +186,7 @@ def _make_filters(
     principal_limits = [(options, limiter) for options, limiter in limits if options.by == "principal"]
     if principal_limits:
         # After `auth`, which identifies the principal.
-        filters.append(RateLimitFilter(principal_limits, clock))
+        filters.append(RateLimitFilter(principal_limits, context.clock_offset.shift(clock)))
     if route.in_flight is not None:
         # After the filters that reject requests, so that rejected requests are not counted as in flight.
         filters.append(InFlightFilter(route.in_flight))

@@ -98,7 +98,14 @@ class GatewayService(Service[GatewayConfig]):
         replies = ResponseStore(section.cache_bytes, counts_use=section.cache_eviction == "lfu")
         aws = AwsContext(ForwardedHeader(membership_keys(config.membership)), self._may_have_service)
         context = ChainContext(
-            clock, process.runtime.random, self._auth_providers, limiters, replies, certificates_required, aws
+            clock,
+            process.runtime.random,
+            self._auth_providers,
+            limiters,
+            replies,
+            certificates_required,
+            aws,
+            process.clock_offset,
         )
         advertised_host = split_address(section.advertise or section.listen)[0].lower()
         self._reloader = RouteReloader(
@@ -181,7 +188,7 @@ class GatewayService(Service[GatewayConfig]):
         runtime = self.process.runtime
         peers = KvPeerSource(self.config.gateway.kv_peers, net=process.inner_net, random=runtime.random)
         kv = KvClient(peers, net=process.inner_net, random=runtime.random, clock=runtime.clock, within_s=KV_S_MAX)
-        return QuotaExchange(kv, limiters, runtime.clock)
+        return QuotaExchange(kv, limiters, process.clock_offset.shift(runtime.clock))
 
     def _create_upstream(self, name: str, spec: UpstreamSpec, files: UpstreamFiles) -> Upstream:
         process = self.process
