@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from cluster.pipeline.faults.messages import NewRule, RuleStatus
 from orrery.explore.channel import PluginConnection, PluginListener
 from orrery.explore.result_caches import cache_variables
+from orrery.explore.runners.node import replay_variables
 from orrery.faults.client import FaultClient
 from orrery.faults.misses import describe_miss
 from orrery.requests.cluster_log import local_nodes
@@ -41,7 +42,12 @@ class Replay:
         self._listener = PluginListener(data_dir)
 
     def environment(self, environment: Mapping[str, str]) -> dict[str, str]:
-        return {**environment, **cache_variables(environment), **self._listener.variables(environment)}
+        return {
+            **environment,
+            **cache_variables(environment),
+            **replay_variables(environment, self._test),
+            **self._listener.variables(environment),
+        }
 
     def serve(self, kill_command: Callable[[], None]) -> None:
         """Starts to respond to the pytest plugin."""

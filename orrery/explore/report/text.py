@@ -59,7 +59,8 @@ def format_group(group: Group) -> Iterator[str]:
     if rerun.interruption is None:
         if caller := name_caller(rerun):
             yield f"  The request is sent in {caller}."
-        yield from _format_requests(rerun)
+        if not rerun.waits_without_limit:  # Later requests would only show that the rule has ended.
+            yield from _format_requests(rerun)
     yield f"  Remedy: {group.cause.remedy}"
     yield f"  Replay: {replay_command(rerun)}"
     if others and rerun.is_warning and rerun.waits_without_limit:
