@@ -10,8 +10,9 @@ from typing import TypeVar
 
 import msgspec
 
-from cluster.pipeline.faults.rule import DELAY_KINDS, Rule
+from cluster.pipeline.faults.rule import Rule
 from orrery.explore.observation import Observation, Target
+from orrery.explore.planning import UNLIMITED_KINDS
 from orrery.explore.runners import go, node
 from orrery.explore.runners.report import Report, with_result
 
@@ -43,8 +44,8 @@ class Launch:
             return run
         if run.failure is not None and report.output:
             run.failure = msgspec.structs.replace(run.failure, output=report.output)
-        is_delayed = bool(rule) and Rule.parse(rule).kind in DELAY_KINDS
-        return with_result(run, report.tests.get(self.test), is_delayed=is_delayed)
+        has_unlimited_fault = bool(rule) and Rule.parse(rule).kind in UNLIMITED_KINDS
+        return with_result(run, report.tests.get(self.test), has_unlimited_fault=has_unlimited_fault)
 
 
 def prepare_survey(command: Sequence[str], environment: Mapping[str, str]) -> Launch:

@@ -56,16 +56,17 @@ class Report:
     """The output that has gone to the report instead of the command's standard output."""
 
 
-def with_result(run: Observation, test: ReportedTest | None, *, is_delayed: bool) -> Observation:
+def with_result(run: Observation, test: ReportedTest | None, *, has_unlimited_fault: bool) -> Observation:
     """Returns a command's run with the result of the only test that it has selected.
 
-    The test's result replaces the exit code, which also depends on coverage thresholds and on later steps.
+    The test's result replaces the exit code, which also depends on coverage thresholds and on later steps. The
+    runner's timeout is a hang only after a fault that never ends. Otherwise, the test may merely have been slow.
     """
     if test is None:
         return replace(run, status="missing") if run.status == "passed" else run
     run = replace(run, limits_duration=test.limits_duration, ended=min(run.ended, test.body.end))
     if test.enclosing is None:
-        run.requests = [_without_faults_in_hooks(entry, test.body) for entry in run.requests]
+        run.requests = _without_hooks(run.requests, test.body)
     if test.is_skipped:
         return replace(run, status="skipped", failure=None, exit_message="")
     if test.has_passed:
@@ -74,18 +75,21 @@ def with_result(run: Observation, test: ReportedTest | None, *, is_delayed: bool
         if run.status == "passed":
             return replace(run, status="failed", failure=Failure(message="the process exited during the test"))
         return run  # The process has crashed or hangs.
-    if test.has_timed_out and not is_delayed:
+    if test.has_timed_out and has_unlimited_fault:
         return replace(run, status="hang", failure=test.failure, exit_message="")
     return replace(run, status="failed", failure=test.failure, exit_message="")
 
 
-def _without_faults_in_hooks(entry: LogEntry, body: Period) -> LogEntry:
-    """Makes a request of a hook not worth a fault. It stays in the run, because a rule's `#NTH` counts it."""
-    is_in_body = body.start <= entry.time <= body.end
-    if is_in_body or not isinstance(entry.hints, FaultHints):
-        return entry
-    hints = msgspec.structs.replace(entry.hints, worthwhile_kinds=[])
-    return msgspec.structs.replace(entry, hints=hints)
+def _without_hooks(requests: Sequence[LogEntry], body: Period) -> list[LogEntry]:
+    """Removes the requests after the body. Those before it are not worth a fault, but a rule's `#NTH` counts them."""
+    kept = []
+    for entry in requests:
+        if entry.fault or body.start <= entry.time <= body.end:
+            kept.append(entry)
+        elif entry.time < body.start and isinstance(entry.hints, FaultHints):
+            hints = msgspec.structs.replace(entry.hints, worthwhile_kinds=[])
+            kept.append(msgspec.structs.replace(entry, hints=hints))
+    return kept
 
 
 def run_in_suite(test: ReportedTest, suite: Observation, logged_until: float) -> Observation | None:
