@@ -253,7 +253,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
                 self.process.ports.append(port)
 
     def _add_grpc_port(self, node: BrokerNode, groups: GroupCoordinator, queue_service: QueueService) -> None:
-        self.process.pipeline.protocol("grpc").fault_support = BrokerFaultSupport()
+        self.process.pipeline.protocol("grpc").fault_support = BrokerFaultSupport(node.now_ms)
         server = self.process.grpc_port(self.config.broker.grpc_listen, [broker_pb2.DESCRIPTOR]).server
         add_QueuesServicer_to_server(QueueServicer(queue_service, node), server)
         topics = TopicServicer(node, default_partitions=self.config.broker.default_partitions)

@@ -1,5 +1,6 @@
 """The faults of the broker's gRPC API, and its hints for `orrery explore`. See docs/faults/grpc.md."""
 
+from collections.abc import Callable
 from typing import cast
 
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
@@ -15,6 +16,10 @@ class BrokerFaultSupport(GrpcFaultSupport):
     """The faults of gRPC, with the leases of messages. `#NTH` does not count the responses of empty polls."""
 
     polls = (_RECEIVE,)
+
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        """`now_ms` reads the clock that sets the deadlines of leases."""
+        self._now_ms = now_ms
 
     def applies(self, request: ClientRequest, kind: FaultKind) -> bool:
         if request.operation.name != _RECEIVE:
@@ -54,7 +59,7 @@ class BrokerFaultSupport(GrpcFaultSupport):
         if not isinstance(response, pb.ReceiveResponse) or not response.messages:
             return 0.0
         # Only the deadline shows the duration of a lease that the queue's settings determine.
-        remaining_s = response.messages[0].deadline_ms / 1000 - request.operation.pipeline.clock.wall_s()
+        remaining_s = (response.messages[0].deadline_ms - self._now_ms()) / 1000
         return subject.lease_ms / 1000 or max(0.0, round(remaining_s, 1))
 
 
