@@ -6,9 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from cluster.pipeline.faults.derived import worthwhile_kinds
 from cluster.pipeline.faults.injector import FaultInjector
 from cluster.pipeline.faults.messages import Claim, NewRule, NodeRule
-from cluster.pipeline.faults.rule import KINDS, Rule
+from cluster.pipeline.faults.rule import BASE_KINDS, Rule
 from services.cache.commands.table import iter_all_commands
 from services.cache.connection import ABANDONED_S_MAX
 from services.cache.keyspace.slots import SHARDS
@@ -458,7 +459,7 @@ WRITE = "drop-request drop-response error delay delay-response"
 async def test_hints(cache, commands, worthwhile, is_idempotent, expiry_s):
     request = await cache.last_request(*commands.split(";"))
     support = cache.support
-    kinds = [kind for kind in KINDS if kind in request.fault_kinds and support.is_worth_exploring(request, kind)]
+    kinds = [kind for kind in worthwhile_kinds(support, request) if kind not in BASE_KINDS]
     assert (kinds, support.is_idempotent(request), support.expiry_s(request)) == (
         worthwhile.split(),
         is_idempotent,

@@ -323,7 +323,7 @@ async def test_nth_counts_only_fetches_with_records_of_the_topic(broker: FaultyB
 
     broker.set_rule("kafka:Fetch:u#1 error")
     assert await results() == [(0, False), (0, False)]
-    assert not broker.requests[-1].fault_kinds
+    assert broker.requests[-1].fault_kinds == ["silence"]
     await broker.client.call(produce("t"))
     assert await results() == [(0, True), (0, False)]
     assert broker.requests[-1].resources == ("t",)
