@@ -11,9 +11,9 @@ URL = os.environ["REDIS_URL"] + "/3"
 store = redis.Redis.from_url(URL)
 
 
-def lock_in_two_steps():
-    if store.setnx("lock", "held"):
-        store.expire("lock", 60)
+def lock_in_two_steps(name):
+    if store.setnx(name, "held"):
+        store.expire(name, 60)
 
 
 def register_in_safe_order(name):
@@ -67,4 +67,4 @@ class Worker:
     def _run(self):
         while True:
             self._jobs.get()
-            self._results.put(lock_in_two_steps())
+            self._results.put(lock_in_two_steps("worker"))

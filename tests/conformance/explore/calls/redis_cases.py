@@ -8,7 +8,7 @@ import redis_app as app
 
 class Locks(unittest.TestCase):
     def test_lock(self):
-        app.lock_in_two_steps()
+        app.lock_in_two_steps("lock")
         self.assertGreater(app.store.ttl("lock"), 0)
 
 
@@ -34,7 +34,7 @@ def test_transfer():
 
 def test_thread():
     app.Worker().submit()
-    assert app.store.exists("lock")
+    assert app.store.exists("worker")
 
 
 def test_acknowledgement():

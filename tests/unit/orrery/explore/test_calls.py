@@ -1,0 +1,116 @@
+"""Tests which calls the plugin attributes to a test, and how it describes their results."""
+
+import asyncio
+import unittest
+from contextlib import contextmanager
+from types import ModuleType
+
+import pytest
+
+from orrery.explore.pytest_plugin.calls import CallRecorder
+
+SOURCE = """
+import asyncio
+from contextlib import contextmanager
+
+def inner():
+    return []
+
+def outer(callback=inner):
+    callback()
+    return True
+
+def fail():
+    raise KeyError
+
+def recover():
+    try:
+        fail()
+    except KeyError:
+        pass
+
+@contextmanager
+def lock():
+    yield 1
+
+async def pause():
+    await asyncio.sleep(0)
+    await asyncio.ensure_future(asyncio.sleep(0))
+    return inner()
+
+async def fail_later():
+    await pause()
+    fail()
+
+async def serve(stop):
+    await stop.wait()
+    inner()
+"""
+app = ModuleType("app")
+exec(compile(SOURCE, "/application/app.py", "exec"), vars(app))  # noqa: S102 - the code must be in another file
+
+
+@pytest.fixture
+def record(request):
+    """Returns a context manager that yields a list, which gets the name, number and result of each call."""
+
+    @contextmanager
+    def recording():
+        recorder = CallRecorder(request.node)
+        calls = []
+        with recorder.recording():
+            yield calls
+        calls += [(function, number, result) for function, number, _, _, result in recorder.calls]
+
+    return recording
+
+
+def test_only_the_outermost_call_counts(record):
+    with record() as calls:
+        app.outer()
+        app.outer(lambda: app.recover())
+        app.recover()
+    assert calls == [("outer", 1, "returns True"), ("outer", 2, "returns True"), ("recover", 1, "returns None")]
+
+
+def test_a_call_through_a_test_framework_counts(record):
+    with record() as calls:
+        unittest.TestCase().assertRaises(KeyError, app.fail)
+    assert calls == [("fail", 1, "raises KeyError")]
+
+
+def test_the_entry_and_the_exit_of_a_block_are_separate_calls(record):
+    with record() as calls, app.lock():
+        app.inner()
+    assert calls == [("lock", 1, "returns int"), ("inner", 1, "returns an empty list"), ("lock", 2, "returns None")]
+
+
+def test_a_coroutine_is_one_call_whether_it_is_awaited_or_runs_as_a_task(record):
+    async def scenario():
+        await app.pause()
+        await asyncio.wait_for(app.pause(), 60)
+        await asyncio.ensure_future(app.pause())
+        with pytest.raises(KeyError):
+            await app.fail_later()
+
+    with record() as calls:
+        asyncio.run(scenario())
+        asyncio.run(app.pause())
+    pauses = [("pause", number, "returns an empty list") for number in (1, 2, 3, 4)]
+    assert calls == [*pauses[:3], ("fail_later", 1, "raises KeyError"), pauses[3]]
+
+
+def test_concurrent_calls_are_omitted(record):
+    async def scenario():
+        await asyncio.gather(app.pause(), app.pause())
+        stop = asyncio.Event()
+        server = asyncio.ensure_future(app.serve(stop))
+        await asyncio.sleep(0)
+        app.outer()
+        stop.set()
+        await server
+        app.recover()
+
+    with record() as calls:
+        asyncio.run(scenario())
+    assert calls == [("recover", 1, "returns None")]

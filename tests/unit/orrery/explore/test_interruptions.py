@@ -1,0 +1,152 @@
+"""Tests the points at which calls are interrupted, and the verdicts on what they leave."""
+
+import dataclasses
+
+import msgspec
+import pytest
+
+from orrery.explore.interruptions import planning, verdicts
+from orrery.explore.interruptions.experiment import Record, Result
+from orrery.explore.observation import Caller, CallRecord, Observation
+from orrery.explore.results import Difference
+from orrery.explore.settings import Settings
+from orrery.explore.state.reading import State
+from plugin.state import ServiceState
+from tests.unit.orrery.explore.observations import request
+
+KINDS = ("drop-request", "delay", "outage", "kill-client")
+NOW_S = 1_800_000_000
+
+
+def write(name, **fields):
+    return request(name, KINDS, connection="127.0.0.1:7", **fields)
+
+
+def read(name, **fields):
+    return write(name, access="read", has_effects=False, **fields)
+
+
+def pending(name):
+    return write(name, has_effects=False, is_in_transaction=True)
+
+
+BEGIN = read("postgres:BEGIN", worthwhile=(), is_in_transaction=True)
+COMMIT = write("postgres:COMMIT:tasks")
+
+
+def run_of(*calls, **fields):
+    """Returns a run with a call of `work` for each list of requests. The Nth request arrives at the time N."""
+    run = Observation(**fields)
+    for number, requests in enumerate(calls, 1):
+        start_s = len(run.requests) - 0.5
+        for entry in requests:
+            run.requests.append(msgspec.structs.replace(entry, time=len(run.requests)))
+        run.calls.append(CallRecord("work", number, start_s, len(run.requests) - 0.5, "returns None"))
+    return run
+
+
+def select(*faults):
+    return Settings(command=(), cluster_options={}, kinds=frozenset(faults), budget_s=1, jobs=1, hang_after_s=1)
+
+
+def rules(run, *faults):
+    return [trial.rule for trial in planning.plan_interruptions("test", run, select(*faults))]
+
+
+def test_a_crash_is_planned_between_transactions_and_not_inside_one():
+    update = pending("postgres:UPDATE:tasks")
+    run = run_of([BEGIN, update, update, COMMIT, BEGIN, update, pending("postgres:INSERT:log"), COMMIT])
+    [trial] = planning.plan_interruptions("test", run, select("crash"))
+    assert (trial.rule, trial.fault_rule) == ("crash in work at postgres:UPDATE#3", "postgres:UPDATE#3 kill-client")
+    assert (trial.interruption.before, trial.interruption.after) == ("postgres:COMMIT", "postgres:UPDATE tasks")
+
+
+def test_each_cause_is_planned_only_if_it_is_selected():
+    run = run_of([read("redis:GET:a"), write("redis:SET:a"), read("redis:GET:b"), write("redis:DEL:b")])
+    assert rules(run, "drop-response") == []
+    assert rules(run, "crash") == ["crash in work at redis:DEL#1"]
+    assert rules(run, "interrupt") == ["error in work at redis:SET#1", "error in work at redis:DEL#1"]
+    assert rules(run, "race") == ["race in work at redis:SET#1", "race in work at redis:DEL#1"]
+
+
+def test_loops_and_equal_calls_are_planned_once():
+    loop = [write(f"redis:SET:item:{number}") for number in range(5)]
+    run = run_of(loop, loop, [write("redis:SET:a"), write("redis:DEL:b")])
+    assert rules(run, "crash") == ["crash in work at redis:SET#2", "crash in work#3 at redis:DEL#1"]
+
+
+def test_a_pipeline_and_a_counter_of_ids_are_not_divided():
+    writes = [write("redis:INCRBY:next_id"), write("redis:SET:a"), write("redis:SADD:b"), write("redis:DEL:c")]
+    run = run_of(writes, send_times={7: [-0.1, 0.9, 2.9]})
+    assert rules(run, "crash") == ["crash in work at redis:DEL#1"]
+
+
+def test_calls_of_a_client_library_count_only_without_requests_of_the_application():
+    run = run_of([write("redis:SET:a"), write("redis:DEL:b")], [read("redis:GET:a")], own_requests=frozenset({0, 1}))
+    assert rules(run, "crash") == ["crash in work at redis:DEL#1"]
+    assert rules(dataclasses.replace(run, callers={2: Caller("work", "app.py:1")}), "crash") == []
+
+
+def test_omitted_work_is_reported():
+    rolled_back = run_of([pending("postgres:UPDATE:tasks"), pending("postgres:INSERT:log")])
+    assert rules(rolled_back, "crash", "race") == []
+    assert planning.list_unexplored_calls(rolled_back, select("crash")) == [planning.ROLLED_BACK]
+    assert planning.list_unexplored_calls(rolled_back, select("drop-response")) == []
+    caller = Caller("work", "app.py:1")
+    background = Observation(requests=[write("redis:SET:a"), write("redis:DEL:b")], callers={0: caller, 1: caller})
+    assert planning.list_unexplored_calls(background, select("crash")) == [planning.BACKGROUND]
+
+
+def record(entries, *, first=None, second="returns None", requests=(), gaps=None):
+    state = State({"service": ServiceState(list(entries), gaps or {})})
+    first_result = Result(first) if first else None
+    return Record(first_result, Result(second), list(requests), state=state, ended=NOW_S)
+
+
+def task(**fields):
+    return ("postgres:tasks", fields)
+
+
+DONE = task(status="DONE")
+HANDLED = [write("redis:SET:a", fault="outage", is_applied=False), write("redis:DEL:b", time=1.0)]
+
+
+@pytest.mark.parametrize(
+    ("interrupted", "outcome", "doubt"),
+    [
+        (record([DONE]), "tolerated", ""),
+        (record([DONE, DONE]), "tolerated", ""),
+        (record([DONE], gaps={"postgres:log": "it is locked"}), "not-reached", ""),
+        (record([task(status="RUNNING")]), "wrong-state", ""),
+        (record([task(status="RUNNING", until=(NOW_S + 60) * 1000)]), "suspicion", verdicts.PENDING_DEADLINE),
+        (record([task(status="RUNNING", since=NOW_S - 1)]), "wrong-state", ""),
+        (record([task(status="FAILED")], requests=HANDLED), "suspicion", verdicts.HANDLED_ERROR),
+        (record([], requests=HANDLED), "wrong-state", ""),
+        (record([DONE, ("s3:files", {"key": "a"})]), "suspicion", verdicts.ORPHANED_OBJECTS),
+    ],
+)
+def test_a_recovery_must_leave_the_data_of_one_call_or_of_two(interrupted, outcome, doubt):
+    verdict = verdicts.judge_recovery(interrupted, [record([DONE])], [record([DONE, DONE])])
+    assert (verdict.outcome, verdict.doubt) == (outcome, doubt)
+
+
+def deposits(balance, count, **results):
+    return record([task(balance=balance)], requests=[write("redis:SET:balance")] * count, **results)
+
+
+def test_a_lost_update_is_a_race_unless_one_call_is_turned_away():
+    references = [deposits(10, 1)], [deposits(20, 2, first="returns None")]
+    lost = verdicts.judge_race(deposits(10, 2, first="returns None"), *references)
+    assert (lost.outcome, lost.differences) == ("wrong-state", [Difference("postgres:tasks", "balance=10", "balance=20")])
+    assert verdicts.judge_race(deposits(20, 2, first="returns None"), *references).outcome == "tolerated"
+    assert verdicts.judge_race(deposits(10, 2, first="raises Conflict"), *references).outcome == "tolerated"
+    assert verdicts.judge_race(deposits(10, 1, first="returns None"), *references).outcome == "tolerated"
+    assert verdicts.judge_race(deposits(0, 2, first="raises Conflict"), *references).outcome == "suspicion"
+
+
+def test_two_winners_are_a_race_even_if_the_data_is_right():
+    won = "returns True"
+    lost = "returns False"
+    references = [record([DONE], second=won)], [record([DONE], first=won, second=lost)]
+    assert verdicts.judge_race(record([DONE], first=won, second=won), *references).outcome == "wrong-result"
+    assert verdicts.judge_race(record([DONE], first=lost, second=won), *references).outcome == "tolerated"
