@@ -243,7 +243,8 @@ def _is_awaiting(frame: FrameType, value: object) -> bool:
 def _has_unstarted_task() -> bool:
     """Returns whether another task is about to start, as the further arguments of `asyncio.gather` are."""
     with suppress(RuntimeError, AttributeError):  # There is no running loop, or a task's coroutine is not native.
-        coroutines: list[Any] = [task.get_coro() for task in asyncio.all_tasks()]
+        others = asyncio.all_tasks() - {asyncio.current_task()}
+        coroutines: list[Any] = [task.get_coro() for task in others]
         return any(inspect.getcoroutinestate(each) == inspect.CORO_CREATED for each in coroutines)
     return False
 

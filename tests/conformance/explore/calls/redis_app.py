@@ -27,10 +27,12 @@ def count_in_pipeline():
 
 def process_and_always_acknowledge():
     job = store.lindex("jobs", 0)
+    if job is None:
+        return
     try:
-        store.sadd("done", job or "nothing")
+        store.sadd("done", job)
     finally:
-        store.lrem("jobs", 1, job or "nothing")
+        store.lrem("jobs", 1, job)
 
 
 def claim_after_check():

@@ -60,7 +60,9 @@ def record(request):
         calls = []
         with recorder.recording():
             yield calls
-        calls += [(function, number, result) for function, number, _, _, result in recorder.calls]
+        for function, number, _, _, result in recorder.calls:
+            if function in vars(app):  # The garbage collector can call the finalizers of other packages.
+                calls.append((function, number, result))
 
     return recording
 
