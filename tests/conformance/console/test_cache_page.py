@@ -14,7 +14,7 @@ KEYS = ".workspace > .data-list td:first-child"
 ELEMENTS = ".data-detail .data-list td"
 BUTTONS = ".data-detail button"
 VALUE = ".value pre"
-PROBLEM = "dialog .problem"
+PROBLEM = "dialog[open] .problem"
 
 
 @pytest.fixture

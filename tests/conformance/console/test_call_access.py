@@ -137,6 +137,6 @@ async def test_a_user_logs_in_and_creates_a_key(with_users, blank_tab):
     await blank_tab.expect("#user", "ann")
     await blank_tab.click("#page button:enabled", "New key")
     await blank_tab.submit("Create", key="bob/new")
-    await blank_tab.expect_text("dialog .problem", "permission denied")
+    await blank_tab.expect_text("dialog[open] .problem", "permission denied")
     await blank_tab.submit("Create", key="ann/new", value="text")
     await blank_tab.expect(".value pre", "text")

@@ -13,7 +13,7 @@ FIRST = ".data-list td:first-child"
 SECOND = ".data-list td:nth-child(2)"
 BUTTONS = ".data-detail button"
 CELLS = ".data-detail td"
-PROBLEM = "dialog .problem"
+PROBLEM = "dialog[open] .problem"
 DIGITS = "12345678901234567890123456789012345678"
 
 
@@ -128,8 +128,8 @@ def test_a_search_reads_the_whole_table(variables, dynamodb):
 async def test_an_item_is_created_edited_and_deleted(tab, dynamodb):
     async def edit(old, new):
         await tab.expect_text("dialog[open] button", "Save")
-        text = await tab.session.evaluate("document.querySelector('dialog textarea').defaultValue ||= "
-                                          "document.querySelector('dialog textarea').value")  # fmt: skip
+        text = await tab.session.evaluate("document.querySelector('dialog[open] textarea').defaultValue ||= "
+                                          "document.querySelector('dialog[open] textarea').value")  # fmt: skip
         await tab.submit("Save", text=text.replace(old, new))
 
     def stored():

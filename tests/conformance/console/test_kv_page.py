@@ -144,7 +144,7 @@ async def test_a_key_is_created_edited_and_deleted(tab, kv):
     await tab.click(".data-detail button", "Edit")
     kv.put({b"edited/a": b"a\r\nb"}, lease=kv.post("lease/grant", {"TTL": 3000})["ID"])
     await tab.submit("Save", value="lost")
-    await tab.expect_text("dialog .problem", "the key has changed")
+    await tab.expect_text("dialog[open] .problem", "the key has changed")
     await tab.submit("Cancel")
     await tab.click(NAMES, "edited/a")
     await tab.expect_text(".data-detail dd", " min")

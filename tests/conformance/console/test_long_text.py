@@ -55,11 +55,12 @@ async def test_a_value_is_shown_and_edited(tab, variables, name):
             await tab.click(".data-detail button", "Edit")
             await tab.expect_text("dialog[open] .parts", "Part 2 of")
         await tab.session.evaluate(f"""{{
-            const area = document.querySelector("dialog textarea"), part = document.querySelector(".parts select");
+            const area = document.querySelector("dialog[open] textarea");
+            const part = document.querySelector(".parts select");
             area.value = "{added}" + area.value;
             part.selectedIndex = part.length - 1;
             part.dispatchEvent(new Event("change"));
-            document.querySelector("dialog textarea").value += "{added}";
+            document.querySelector("dialog[open] textarea").value += "{added}";
         }}""")
         await tab.submit("Save")
         await tab.expect("dialog.editor")
@@ -73,7 +74,8 @@ async def test_undo_does_not_move_text_between_parts(tab):
         window.lines = Array.from({ length: 25000 }, (_, at) => `line ${at}\n`).join("");
         const fields = [{ name: "text", rows: 2, value: lines }];
         editDialog("Edit", "Save", fields, values => { window.saved = values.text; });
-        const area = () => document.querySelector("dialog textarea"), part = document.querySelector(".parts select");
+        const area = () => document.querySelector("dialog[open] textarea");
+        const part = document.querySelector(".parts select");
         window.replaced = area().value;
         area().select();
         document.execCommand("insertText", false, "x");

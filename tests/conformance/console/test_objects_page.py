@@ -13,7 +13,7 @@ NAMES = ".workspace > .data-list td:first-child"
 VERSIONS = ".versions td:first-child"
 BUTTONS = ".data-detail button"
 VALUE = ".value pre"
-PROBLEM = "dialog .problem"
+PROBLEM = "dialog[open] .problem"
 SCRIPT = "<script>top.hasRun = true; localStorage.hasRun = 1</script>"
 PART_BYTES = 8 << 20
 
@@ -39,7 +39,7 @@ async def open_bucket(tab, bucket):
 
 async def choose_files(tab, *files):
     await tab.click(".toolbar button", "Upload")
-    found = await tab.session.call("Runtime.evaluate", expression="document.querySelector('dialog [name=files]')")
+    found = await tab.session.call("Runtime.evaluate", expression="document.querySelector('dialog[open] [name=files]')")
     await tab.session.call("DOM.setFileInputFiles", files=list(map(str, files)), objectId=found["result"]["objectId"])
 
 
@@ -130,7 +130,7 @@ async def test_files_are_uploaded_downloaded_and_deleted(tab, s3, tmp_path):
     await choose_files(tab, empty)
     await tab.submit("Upload")
     await tab.expect_text(PROBLEM, "empty.txt: an object with this key already exists")
-    await tab.click("dialog label", "Replace")
+    await tab.click("dialog[open] label", "Replace")
     await tab.submit("Upload")
     await tab.expect(VALUE, "new")
     await tab.click(BUTTONS, "Delete")
@@ -197,7 +197,7 @@ async def test_versions_and_delete_markers_are_shown_and_deleted(tab, s3):
     await tab.click(NAMES, "note")
     await tab.expect(VALUE, "new")
     await tab.click(BUTTONS, "Delete")
-    await tab.expect_text("dialog p", "This adds a delete marker.")
+    await tab.expect_text("dialog[open] p", "This adds a delete marker.")
     await tab.submit("Delete")
     await tab.expect(NAMES)
     await tab.session.evaluate("document.querySelector('[name=deleted]').click()")

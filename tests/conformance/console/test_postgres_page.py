@@ -109,7 +109,7 @@ async def test_a_change_is_committed_only_after_a_confirmation(tab, variables, d
     database.execute("CREATE TABLE changed AS SELECT generate_series(1, 3) AS n")
     await connect(tab, variables["PGPASSWORD"])
     await run(tab, "DELETE FROM changed")
-    await tab.expect("dialog p:not(.problem)", "DELETE FROM changed")
+    await tab.expect("dialog[open] p:not(.problem)", "DELETE FROM changed")
     await tab.submit("Cancel")
     await tab.expect_text(ERROR, "Nothing was committed")
     await run(tab, "DELETE FROM changed WHERE n = 2 RETURNING n")

@@ -122,7 +122,7 @@ async def test_another_fault_is_chosen_in_a_dialog(blank_tab, variables, send, r
     send("chosen/a")
     await tab.click(".actions button", "Other")
     await tab.submit("Add rule", fault="delay", delay="soon")
-    await tab.expect_text("dialog .problem", "delay needs a duration with a unit")
+    await tab.expect_text("dialog[open] .problem", "delay needs a duration with a unit")
     await tab.submit("Add rule", fault="drop-response", selection="next", duration="3600")
     await tab.expect(RULES, "etcd:Put:chosen/a#1 drop-response")
     with pytest.raises(urllib3.exceptions.ProtocolError):

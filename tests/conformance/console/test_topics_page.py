@@ -143,7 +143,7 @@ async def test_records_are_produced_to_the_partitions_that_clients_choose(tab, k
     await tab.click(".toolbar button", "Produce")
     await check(tab, "tombstone")
     await tab.submit("Produce", key="user-1", partition="7")
-    await tab.expect("dialog .problem[role=alert]", "produced has no partition 7")
+    await tab.expect("dialog[open] .problem[role=alert]", "produced has no partition 7")
     await tab.submit("Produce", partition="", partitioner="crc32")
     await tab.expect(".data-detail h2", f"Partition {crc32}, offset 1")
     assert kafka.read("produced", int(crc32), 1) == (b"user-1", None, None)
