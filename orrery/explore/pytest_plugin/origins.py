@@ -8,7 +8,6 @@ import sys
 import weakref
 from asyncio import BaseEventLoop, current_task  # A test may replace these names in their modules.
 from collections.abc import Iterator
-from concurrent.futures.thread import _WorkItem
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import islice, takewhile
@@ -29,8 +28,8 @@ CHANGES_MAX = 10_000
 FRAMES_MAX = 100
 """The maximum number of frames that are kept of a stack."""
 _FOREIGN_DIRECTORIES = frozenset({"site-packages", "dist-packages", "pytest_plugin", "orrery_explore"})
-_THREAD_ENTRY_POINTS = (_WorkItem.run.__code__, vars(Thread)["_bootstrap_inner"].__code__)
-"""The methods that run an executor's job and a thread. Their `self` is the job or the thread."""
+_THREAD_ENTRY_POINTS = (("concurrent.futures.thread", "run"), ("threading", "_bootstrap_inner"))
+"""The module and name of the methods that run an executor's job and a thread. Their `self` is the job or the thread."""
 _TRANSPORT_PACKAGES = frozenset(
     {
         *("asyncio", "contextlib", "functools", "http", "socket", "ssl", "urllib", "unittest", __package__),
@@ -167,7 +166,8 @@ def record_origins(item: pytest.Item) -> Iterator[list[Origin]]:
             observe = partial(record_native_sender, attribute)
             stack.enter_context(observe_lookups(find_class(module, name), method, observe))
         stack.enter_context(observe_calls(BaseEventLoop, "create_task", after=record_creator_of_task))
-        stack.enter_context(observe_calls(_WorkItem, "__init__", record_creator))
+        job_class = find_class("concurrent.futures.thread", "_WorkItem")  # An import would precede a monkey patch.
+        stack.enter_context(observe_calls(job_class, "__init__", record_creator))
         stack.enter_context(observe_calls(Thread, "start", record_creator))
         for owner in (socket, find_class("gevent._socket3", "socket"), find_class("eventlet.greenio", "GreenSocket")):
             for name in ("send", "sendall", "sendmsg"):
@@ -223,7 +223,7 @@ def _walk_stack(frame: FrameType | None, creators: weakref.WeakKeyDictionary[Any
         if frame is task_frame:
             yield from creators[task]
             return
-        if frame.f_code in _THREAD_ENTRY_POINTS:
+        if (frame.f_globals.get("__name__"), frame.f_code.co_name) in _THREAD_ENTRY_POINTS:
             with suppress(TypeError):  # A subclass of Thread may be unhashable.
                 yield from creators.get(frame.f_locals["self"], ())
             return
