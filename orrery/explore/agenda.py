@@ -45,6 +45,10 @@ class TrialTask(NamedTuple):
     trial: Trial
     confirmations: int
 
+    @property
+    def target(self) -> Target:
+        return self.baseline.target
+
 
 class Agenda:
     """The queue of an exploration's tasks.

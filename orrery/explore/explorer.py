@@ -14,10 +14,12 @@ from orrery.explore.agenda import NO_REQUESTS, NOT_SELECTED, Agenda, BaselineTas
 from orrery.explore.job import Job
 from orrery.explore.methods import perform_trial
 from orrery.explore.observation import Target
+from orrery.explore.private_networks import PrivateNetworks
 from orrery.explore.progress import Progress
 from orrery.explore.reruns import run_baseline
 from orrery.explore.results import Exploration
 from orrery.explore.settings import Settings
+from plugin.errors import OperatorError
 from runtime.terminal import format_elapsed
 
 POLL_S = 0.1
@@ -41,6 +43,9 @@ class Explorer:
         self._agenda = Agenda(self._exploration, settings)
         self._progress = Progress()
         self._changed = threading.Condition()
+        self._networks = PrivateNetworks(settings)
+        self._host_tasks: list[BaselineTask | TrialTask] = []
+        """The tasks that other jobs have left to the first one, because their tests fail in a private network."""
         self._jobs: list[Job] = []
         self._threads: list[threading.Thread] = []
         self._start_s = time.monotonic()
@@ -98,28 +103,41 @@ class Explorer:
             if self._stop_reason:
                 raise _Stopped
 
+        is_private = self._networks.is_enabled and not is_first
+        has_started = False
         try:
+            if is_private:
+                self._networks.enter()
             with closing(Job(self._settings, on_wait)) as job:
                 with self._changed:
                     self._jobs.append(job)
                 job.cluster.start(self._settings.cluster_options)
+                has_started = True
                 if is_first:
                     self._survey(job)
-                while task := self._take():
-                    self._perform(job, task)
+                while task := self._take(is_first=is_first):
+                    if is_private and not self._networks.can_run(job, task.target, self._usual_s(task)):
+                        self._leave_to_first_job(task)
+                    else:
+                        self._perform(job, task)
         except _Stopped:
             self._exploration.stop_reason = "the budget ended before the tests had run once without faults"
         except Exception as error:  # noqa: BLE001 - the main thread reports it with the findings so far
             with self._changed:
-                if not self._stop_reason:
-                    self.error = error
-                    first_line, _, _ = str(error).partition("\n")
-                    self.stop(first_line or type(error).__name__)
+                if self._stop_reason:
+                    return
+                first_line, _, _ = str(error).partition("\n")
+                if is_private and not has_started and isinstance(error, OperatorError):
+                    self._progress.line(f"A further job cannot start in a private network: {first_line}")
+                    return
+                self.error = error
+                self.stop(first_line or type(error).__name__)
 
     def _survey(self, job: Job) -> None:
         has_fixed_port_base = self._settings.cluster_options.get("port_base") not in (None, "auto")
         extra_jobs_max = self._settings.jobs - 1
-        if extra_jobs_max and (job.cluster.has_standard_ports or has_fixed_port_base):
+        has_fixed_ports = job.cluster.has_standard_ports or has_fixed_port_base
+        if extra_jobs_max and has_fixed_ports and not self._networks.is_enabled:
             extra_jobs_max = 0
             with self._changed:
                 self._progress.line("The cluster has fixed ports, so there is one job; `--ports auto` allows more.")
@@ -151,21 +169,35 @@ class Explorer:
     def _set_unsurveyed_count(self, count: int) -> None:
         self._unsurveyed_count = count
 
-    def _take(self) -> BaselineTask | TrialTask | None:
+    def _take(self, *, is_first: bool) -> BaselineTask | TrialTask | None:
         """Waits for a task. Returns None if there will be no more."""
         with self._changed:
             while not self._stop_reason and not self._is_over_budget:
+                if is_first and self._host_tasks:
+                    return self._host_tasks.pop(0)
                 if task := self._agenda.take():
                     return task
-                if not self._is_surveying and not self._agenda.has_running_baselines:
+                has_other_jobs = any(thread.is_alive() for thread in self._threads[1:])
+                may_get_host_task = is_first and self._networks.is_enabled and has_other_jobs
+                if not self._is_surveying and not self._agenda.has_running_baselines and not may_get_host_task:
                     break
                 self._changed.wait(POLL_S)
         return None
 
+    def _leave_to_first_job(self, task: BaselineTask | TrialTask) -> None:
+        with self._changed:
+            self._host_tasks.append(task)
+            self._changed.notify_all()
+
+    def _usual_s(self, task: BaselineTask | TrialTask) -> float | None:
+        """Returns the time that a task's test needs alone and without faults, if it is known."""
+        if isinstance(task, TrialTask):
+            return task.baseline.run.duration_s
+        return task.first_run.duration_s + self._longest_setup_s if task.first_run else None
+
     def _perform(self, job: Job, task: BaselineTask | TrialTask) -> None:
         if isinstance(task, BaselineTask):
-            usual_s = task.first_run.duration_s + self._longest_setup_s if task.first_run else None
-            baseline = run_baseline(job, self._settings, task.target, usual_s)
+            baseline = run_baseline(job, self._settings, task.target, self._usual_s(task))
             with self._changed:
                 self._agenda.add_baseline(task, baseline)
                 self._progress.failure_without_faults(task.target, baseline.run, " alone")
