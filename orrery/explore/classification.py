@@ -8,7 +8,7 @@ import re
 from collections import Counter
 from typing import NamedTuple
 
-from cluster.pipeline.faults.rule import DELAY_KINDS, SILENCE, Rule
+from cluster.pipeline.faults.rule import DELAY_KINDS, OUTAGE, SILENCE, Rule
 from orrery.explore.command_output import reports_failed_assertion
 from orrery.explore.error_matching import is_caused_by_fault, mentions_error_of, mentions_fault
 from orrery.explore.evidence import Evidence, accumulates, find_faulted_position
@@ -96,9 +96,10 @@ def _judge(evidence: Evidence) -> Verdict:
 def _judge_hang(evidence: Evidence) -> Verdict:
     rule = evidence.rule
     if rule.kind in UNLIMITED_KINDS and evidence.is_still_waiting:
-        is_worker_retrying = rule.kind != SILENCE and _has_worker(evidence.baseline)  # It must outlast an outage.
-        is_finding = has_time_limit(rule, evidence.baseline) and not is_worker_retrying
-        return Verdict("hang" if is_finding else "tolerated", waits_without_limit=True)
+        if rule.kind == OUTAGE and _has_worker(evidence.baseline):
+            return Verdict("surfaced")  # A worker is meant to outlast an outage.
+        outcome: RunOutcome = "hang" if has_time_limit(rule, evidence.baseline) else "tolerated"
+        return Verdict(outcome, waits_without_limit=True)
     doubt = _find_doubt_about_hang(evidence)
     return Verdict("suspicion", doubt=doubt) if doubt else Verdict("hang")
 

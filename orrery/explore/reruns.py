@@ -79,7 +79,10 @@ def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Tri
 
 def _run(runner: Runner, baseline: Baseline, rule: Rule, patience_s: float) -> Observation:
     limit_s = baseline.run.duration_s + rule.delay_s + patience_s
-    return runner.run(baseline.target, rule.text, limit_s, forks=baseline.forks)
+    run = runner.run(baseline.target, rule.text, limit_s, forks=baseline.forks)
+    if run.status == "hang":  # The end of the rule releases a waiting client, whose next requests are no retries.
+        run.requests = [entry for entry in run.requests if entry.time <= run.ended]
+    return run
 
 
 def _choose_patience_s(settings: Settings, baseline: Baseline, rule: Rule) -> float:

@@ -198,3 +198,10 @@ def test_a_plan_that_was_cut_short_is_recorded(requests, reason):
     take_rules(agenda, passing(*requests))
     (recorded,) = exploration.incomplete_tests[TARGET.name]
     assert recorded.startswith(reason)
+
+
+def test_a_request_that_follows_the_end_of_a_silence_is_no_retry():
+    baseline = passing(request("redis:GET:a", ("silence",)))
+    requests = request("redis:GET:a", ("silence",), fault="silence"), request("redis:GET:a", ("silence",), time=30.1)
+    rerun = rerun_of(ScriptedRunner(failing(*requests, errors=[], status="hang", ended=30.0)), baseline)
+    assert (rerun.waits_without_limit, rerun.is_warning) == (True, True)

@@ -275,9 +275,7 @@ def test_an_outage_is_an_unlimited_wait_only_while_the_client_retries():
     limited = passing(write(), limits_duration=True)
     assert verdict("outage", hanging(*attempts(0, 29)), limited).outcome == "hang"
     assert verdict("outage", hanging(*attempts(0, 29))).outcome == "tolerated"
-    assert (
-        verdict("outage", hanging(*attempts(0, 29)), passing(*POLLS, write(), limits_duration=True))[0] == "tolerated"
-    )
+    assert verdict("outage", hanging(*attempts(0, 29)), passing(*POLLS, write())).outcome == "surfaced"
     assert not verdict("outage", hanging(*attempts(0, 1))).waits_without_limit
     assert verdict("outage", failing(*attempts(0, 1), errors=[ASSERTION])).outcome == "wrong-result"
 
