@@ -6,6 +6,7 @@ from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
+from hashlib import sha256
 from typing import Any
 
 import psycopg
@@ -131,6 +132,7 @@ def test_objects_and_documents(cluster: JobCluster) -> None:
     for operation, parameters in (("CreateTable", table), ("PutItem", {"Item": item})):
         headers = {"x-amz-target": f"DynamoDB_20120810.{operation}", "content-type": "application/x-amz-json-1.0"}
         body = json.dumps({"TableName": "users", **parameters}).encode()
+        headers["x-amz-content-sha256"] = sha256(body).hexdigest()
         aws(cluster, "AWS_ENDPOINT_URL_DYNAMODB", "POST", headers=headers, body=body, service="dynamodb")
     state = cluster.read_state()
     assert entries(state, "objects") == [
@@ -143,8 +145,7 @@ def test_objects_and_documents(cluster: JobCluster) -> None:
 def test_other_services(cluster: JobCluster) -> None:
     data_dir = cluster.data_dir
     request_blocking("kv", data_dir, "/v3/kv/put", {"key": encode("mode"), "value": encode("on")})
-    request_blocking("search", data_dir, "/books/_doc/1", {"title": "a"})
-    request_blocking("search", data_dir, "/books/_doc/1", {"title": "b"})
+    call_blocking("search", data_dir, lambda api: api.forward("/books/_doc/1", "PUT", b'{"title": "b"}'))
     request_blocking("registry", data_dir, "/v1/registry/instances", {"service": "web", "address": "a", "port": 80})
     schedule = {"expression": "every 1h", "target": {"queue": {"name": "q"}}, "paused": True}
     request_blocking("scheduler", data_dir, "/v1/scheduler/schedules/sweep", schedule, "PUT")
