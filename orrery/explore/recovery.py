@@ -18,13 +18,16 @@ from orrery.explore.observation import Observation
 from orrery.explore.reruns import Baseline, cluster_words, requests_around_fault
 from orrery.explore.results import FINDING_OUTCOMES, Difference, Rerun, RunOutcome
 from orrery.explore.settings import Settings
-from orrery.explore.state.comparison import Expectation
+from orrery.explore.state.comparison import Expectation, is_leftover
 from orrery.explore.state.reading import State
 from orrery.explore.trial import Trial
 
 REFERENCE_RUNS = 2
 SURVIVOR_S_MAX = 3.0
 """The time by which a test may exceed twice its normal duration after a kill. It may be waiting for the dead worker."""
+
+_REPORTED_OUTCOMES = (*FINDING_OUTCOMES, "suspicion")
+_LEFTOVERS = "the data has only additional entries, which can be harmless"
 
 
 class _NoOracle(Exception):
@@ -116,7 +119,8 @@ def run_kill(job: Job, settings: Settings, baseline: Baseline, trial: Trial, con
     if verdict.gaps:
         rerun.outcome = "not-reached"
         rerun.message = verdict.gaps[0]
-    elif rerun.is_finding:
+    elif verdict.outcome in _REPORTED_OUTCOMES:
+        rerun.doubt = "" if rerun.is_finding else _LEFTOVERS
         rerun.message = verdict.message
         rerun.output = verdict.output
         rerun.differences = list(verdict.differences)
@@ -150,11 +154,11 @@ class _Experiment:
     def try_point(self, point: KillPoint, confirmations: int) -> tuple[Observation, _Verdict]:
         attempt = self._attempt(point.rule)
         verdict = self._judge(attempt)
-        if verdict.outcome in FINDING_OUTCOMES:
+        if verdict.outcome in _REPORTED_OUTCOMES:
             # A later run on the same cluster reveals the values that depend on the time or on the cluster's ports.
             self._add_references()
             verdict = self._judge(attempt)
-        if verdict.outcome in FINDING_OUTCOMES:
+        if verdict.outcome in _REPORTED_OUTCOMES:
             for _ in range(confirmations):
                 repeat = self._judge(self._attempt(point.rule))
                 if repeat.outcome != verdict.outcome:
@@ -178,7 +182,7 @@ class _Experiment:
         if self._settings.check_command:
             return True
         # If the data is right even without the recovery, the test may only have deleted it at its end.
-        return self._judge(self._attempt(point.rule, recovers=False)).outcome == "wrong-state"
+        return self._judge(self._attempt(point.rule, recovers=False)).outcome in _REPORTED_OUTCOMES
 
     def _add_references(self) -> None:
         """Runs the test without a kill. The recovery may repeat its work, so the data counts with and without it."""
@@ -200,9 +204,10 @@ class _Experiment:
         if attempt.state is None:
             return _Verdict("tolerated")
         expectations = [Expectation.from_runs(states) for states in self._oracle.references.values()]
-        closest = min((expectation.differences(attempt.state) for expectation in expectations), key=len)
+        closest = min((expectation.differences(attempt.state) for expectation in expectations), key=_weigh)
         if closest:
-            return _Verdict("wrong-state", differences=closest)
+            has_only_leftovers = all(map(is_leftover, closest))
+            return _Verdict("suspicion" if has_only_leftovers else "wrong-state", differences=closest)
         gaps = [gap for expectation in expectations for gap in expectation.gaps(attempt.state)]
         return _Verdict("tolerated", gaps=gaps)
 
@@ -238,6 +243,11 @@ class _Experiment:
         if run.status == "hang":
             return _Verdict("hang", f"{name} did not end within {self._limit_s:.0f} s", run.failure.output)
         return _Verdict("wrong-result", f"{name} failed: {run.failure.message}", run.failure.output)
+
+
+def _weigh(differences: Sequence[Difference]) -> tuple[int, int]:
+    wrong_count = sum(not is_leftover(difference) for difference in differences)
+    return wrong_count, len(differences)
 
 
 def _replay_words(settings: Settings, baseline: Baseline, rule: str) -> list[str]:

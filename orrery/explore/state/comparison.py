@@ -14,7 +14,7 @@ from typing import TypeAlias
 from orrery.explore.results import Difference
 from orrery.explore.state.differences import Entry, describe_differences
 from orrery.explore.state.fields import MASK, Field, split_fields
-from orrery.explore.state.masks import NameMasks, mask_fields, mask_text
+from orrery.explore.state.masks import NameMasks, is_history, mask_fields, mask_text
 from orrery.explore.state.reading import State
 from plugin.state import ServiceState
 
@@ -45,11 +45,17 @@ class Expectation:
             if all(name in each.services for each in states):
                 runs = [run.services[name] for run in self._runs]
                 differences += _compare_service(runs, state.services[name], masks_ids=masks_ids)
+        differences.sort(key=is_leftover)
         return differences[:DIFFERENCES_MAX]
 
     def gaps(self, state: State) -> list[str]:
         """Returns a sentence for each service or place that `differences` omits, because it could not be read."""
         return sorted({gap for each in (*self._runs, state) for gap in each.gaps})
+
+
+def is_leftover(difference: Difference) -> bool:
+    """Returns whether a difference is an entry that no correct run has. Unlike wrong data, it can be harmless."""
+    return not difference.expected
 
 
 def _sequence_values(state: State) -> list[int]:
@@ -67,8 +73,12 @@ def _compare_service(runs: Sequence[ServiceState], state: ServiceState, *, masks
     for place in sorted({*actual, *expected[0]} - gaps):
         masks = _FieldMasks([places.get(place, ()) for places in expected])
         correct, *others = [masks.apply(places.get(place, ())) for places in expected]
-        if all(other == correct for other in others):
-            differences += describe_differences(place, masks.apply(actual.get(place, ())), correct, DIFFERENCES_MAX)
+        if any(other != correct for other in others):
+            continue
+        entries = masks.apply(actual.get(place, ()))
+        if is_history(place) and entries >= correct:
+            continue
+        differences += describe_differences(place, entries, correct, DIFFERENCES_MAX)
     return differences
 
 

@@ -19,6 +19,7 @@ def describe_differences(place: str, actual: Counter[Entry], expected: Counter[E
     unexpected = sorted((actual - expected).elements())
     missing = sorted((expected - actual).elements())
     differences = []
+    unexpected.sort(key=lambda entry: entry not in expected)  # Duplicates are stronger evidence than new entries.
     for entry in unexpected[:limit]:
         if missing:
             partner = _find_most_similar(entry, missing)

@@ -13,8 +13,10 @@ _UNIX_TIME = r"(?:1[5-9]|2[01])[0-9]{8}(?:[0-9]{3}){0,3}(?:\.[0-9]{1,12})?"
 _HEXADECIMAL = r"(?=[0-9]{0,255}[a-f])[0-9a-f]{16,256}|0x[0-9a-f]{6,16}"
 _GENERATED = re.compile(rf"(?<![^\W_])(?:{_UUID}|{_DATE}|{_TIME_OF_DAY}|{_HEXADECIMAL}|{_UNIX_TIME})(?![^\W_])")
 _MEASUREMENT_NAME = re.compile(r"(?i)(?:^|[._])(?:duration|elapsed|latency|took|pid)(?:_?(?:ms|s|seconds))?$")
-_ATTEMPTS_NAME = re.compile(r"(?i)(?:^|\.)(?:attempts?|retry|retries|retried|tries|deliveries)(?:_?(?:count|made))?$")
-"""The counters that a correct recovery increments."""
+_ATTEMPTS = "attempts?|retry|retries|retried|tries|deliveries|stalled|ats|atm|stc"
+"""The counters that a correct recovery increments. The abbreviations are BullMQ's."""
+_ATTEMPTS_NAME = re.compile(rf"(?i)(?:^|\.)(?:{_ATTEMPTS})(?:_?(?:count|counter|made|started))?$")
+_HISTORY_NAME = re.compile(r"(?i)[\W_](?:events|logs?|history|audit)(?: \(database [^)]{1,63}\))?$")
 _ID_NAME = re.compile(r"(?:^|[._])(?:id|pk|member|element|key|[0-9]{1,9})$|[a-z](?:Id|ID)$")
 _INTEGER = re.compile(r"(?<![^\W_])[0-9]++(?![^\W_])")
 _NUMBER = re.compile(r"-?[0-9]++(?:\.[0-9]++)?")
@@ -39,6 +41,11 @@ def mask_fields(fields: Sequence[Field], *, masks_ids: bool) -> list[Field]:
         masked_value = mask_text(value, masks_ids=masks_ids and not is_quantity)
         masked.append((masked_path, masked_value))
     return masked
+
+
+def is_history(place: str) -> bool:
+    """Returns whether a place is named like a log, to which a correct recovery adds entries."""
+    return _HISTORY_NAME.search(place) is not None
 
 
 class NameMasks:

@@ -123,6 +123,24 @@ def test_a_check_decides_instead_of_the_data() -> None:
     assert reruns[2].replay[-6:] == ["--recover", "recover", "--check", "check", "--", "test"]
 
 
+def test_an_additional_entry_is_only_a_suspicion() -> None:
+    class UntidyJob(FakeJob):
+        was_running = False
+
+        def let_timeouts_elapse(self) -> None:
+            self.was_running = self.status == "RUNNING"
+
+        def read_lasting_state(self) -> State:
+            state = super().read_lasting_state()
+            if self.was_running:
+                state.services["cache"].add("redis:marker", {"value": 1})
+            return state
+
+    rerun = explore(UntidyJob(resumable=["QUEUED", "RUNNING"]))[2]
+    assert (rerun.outcome, rerun.differences) == ("suspicion", [Difference("redis:marker", "value=1", "")])
+    assert "only additional entries" in rerun.doubt
+
+
 def test_a_result_that_does_not_repeat_is_flaky() -> None:
     class LuckyJob(FakeJob):
         def run_command(self, *arguments: Any, **options: Any) -> Observation:

@@ -139,6 +139,15 @@ def test_masks_ids_only_after_a_sequence_has_skipped_a_value() -> None:
     ]
 
 
+def test_a_history_may_have_more_entries_but_not_fewer() -> None:
+    def run(*events: str) -> State:
+        return state(*[("redis:bull:mail:events", {"event": event}) for event in events])
+
+    correct = run("active", "completed")
+    assert compare(run("active", "stalled", "active", "completed"), correct) == []
+    assert compare(run("active"), correct) == [Difference("redis:bull:mail:events", "", "event=completed")]
+
+
 def test_ignores_only_the_place_whose_size_varies() -> None:
     def run(beats: int, status: str) -> State:
         return state(task("a", status), *[("postgres:heartbeats", {"worker": "w"})] * beats)
