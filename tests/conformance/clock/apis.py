@@ -4,6 +4,7 @@ import base64
 import json
 import socket
 from collections.abc import Mapping
+from datetime import UTC, datetime
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -99,6 +100,33 @@ class Apis:
 
     def has_key(self, key: str) -> bool:
         return "kvs" in self.etcd("kv/range", key=encode(key))
+
+    def at(self, delay_s: float) -> str:
+        """Returns the expression of a schedule that is due once, after a delay."""
+        due = datetime.fromtimestamp(self.now_s() + delay_s, UTC)
+        return f"at({due:%Y-%m-%dT%H:%M:%S})"
+
+    def schedule(self, name: str, expression: str, arn: str) -> None:
+        self.aws("scheduler").create_schedule(
+            Name=name,
+            ScheduleExpression=expression,
+            FlexibleTimeWindow={"Mode": "OFF"},
+            Target={"Arn": arn, "RoleArn": "arn:aws:iam::000000000000:role/scheduler", "Input": name},
+        )
+
+    def put_expiring_item(self, table: str, ttl_s: int) -> Any:
+        """Creates a table with one item, and returns the client."""
+        dynamodb = self.aws("dynamodb")
+        dynamodb.create_table(
+            TableName=table,
+            KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
+            AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
+            BillingMode="PAY_PER_REQUEST",
+        )
+        dynamodb.get_waiter("table_exists").wait(TableName=table, WaiterConfig={"Delay": 1})
+        dynamodb.update_time_to_live(TableName=table, TimeToLiveSpecification={"Enabled": True, "AttributeName": "at"})
+        dynamodb.put_item(TableName=table, Item={"id": {"S": "a"}, "at": {"N": str(int(self.now_s()) + ttl_s)}})
+        return dynamodb
 
     def consul(self, method: str, path: str, body: object = None) -> Any:
         return call(method, f"{self.env['CONSUL_HTTP_ADDR']}/v1/{path}", body)

@@ -329,22 +329,12 @@ def test_a_silent_consumer_leaves_its_group_and_its_offsets_expire(kafka, advanc
 # Schedules and SNS
 
 
-def schedule(apis, name, expression, arn):
-    apis.aws("scheduler").create_schedule(
-        Name=name,
-        ScheduleExpression=expression,
-        FlexibleTimeWindow={"Mode": "OFF"},
-        Target={"Arn": arn, "RoleArn": "arn:aws:iam::000000000000:role/scheduler", "Input": name},
-    )
-
-
 def test_a_schedule_has_reached_a_queue_through_a_topic(apis, advance):
     queue = Queue(apis, "reminders")
     sns = apis.aws("sns")
     topic = sns.create_topic(Name="reminders")["TopicArn"]
     sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue.arn, Attributes={"RawMessageDelivery": "true"})
-    due = datetime.fromtimestamp(apis.now_s() + 900, UTC)
-    schedule(apis, "reminder", f"at({due:%Y-%m-%dT%H:%M:%S})", topic)
+    apis.schedule("reminder", apis.at(900), topic)
     advance("10m")
     assert queue.receive() == []
     advance("1h")
@@ -353,7 +343,7 @@ def test_a_schedule_has_reached_a_queue_through_a_topic(apis, advance):
 
 def test_each_run_of_a_recurring_schedule_starts_up_to_a_limit(apis, advance):
     queue = Queue(apis, "ticks", VisibilityTimeout="43200")
-    schedule(apis, "tick", "rate(1 hour)", queue.arn)
+    apis.schedule("tick", "rate(1 hour)", queue.arn)
     advance("30m")
     queue.receive()
     advance("5h")
@@ -387,16 +377,7 @@ def test_an_sns_retry(apis, advance, application_port):
 
 
 def test_an_item_ttl(apis, advance):
-    dynamodb = apis.aws("dynamodb")
-    dynamodb.create_table(
-        TableName="sessions",
-        KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
-        AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
-        BillingMode="PAY_PER_REQUEST",
-    )
-    dynamodb.get_waiter("table_exists").wait(TableName="sessions", WaiterConfig={"Delay": 1})
-    dynamodb.update_time_to_live(TableName="sessions", TimeToLiveSpecification={"Enabled": True, "AttributeName": "at"})
-    dynamodb.put_item(TableName="sessions", Item={"id": {"S": "a"}, "at": {"N": str(int(apis.now_s()) + 900)}})
+    dynamodb = apis.put_expiring_item("sessions", 900)
     advance("10m")
     assert dynamodb.scan(TableName="sessions", ConsistentRead=True)["Count"] == 1
     advance("5m")

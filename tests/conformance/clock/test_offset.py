@@ -9,11 +9,11 @@ import pytest
 
 from orrery.main import main
 from orrery.testing import Cluster, ClusterError
-from tests.conformance.clock.apis import Apis, Queue, request
+from tests.conformance.clock.apis import Apis, Queue, call, request
 from tests.conformance.clusters import ClusterFailed, OrreryCluster
 from tests.unit.free_ports import AUTO_PORT_RANGE
 
-SERVICES = "kv,cache,broker"
+SERVICES = "kv,lock,cache,broker,objects,documents,scheduler"
 SMALL = ("--profile", "small")
 
 
@@ -70,38 +70,62 @@ def test_a_cluster_of_several_processes_refuses():
         assert b"--profile small" in response.data
 
 
-def test_time_does_not_go_back_after_a_restart_or_a_restore(tmp_path):
-    def assert_the_rest_expires(cluster):
-        apis = apis_of(cluster)
-        assert apis.offset_s() == 3000
-        queue = Queue(apis, "jobs")
-        assert 0 < apis.redis("TTL", "session") <= 600
-        assert apis.has_key("leader")
-        assert queue.receive() == []
-        cluster.command("clock", "advance", "11m", "--yes")
-        assert apis.redis("DBSIZE") == 0
-        assert not apis.has_key("leader")
-        assert queue.receive() == ["a"]
+def store_data_for_an_hour(apis):
+    """Stores data of each kind. All of it expires in an hour, except the object, which lasts one to two days."""
+    apis.redis("SET", "session", 1, "EX", 3600)
+    apis.redis("HSET", "hash", "field", 1)
+    apis.redis("HEXPIRE", "hash", 3600, "FIELDS", 1, "field")
+    apis.put_with_lease("leader", 3600)
+    call("POST", f"{apis.env['ORRERY_LOCK_ENDPOINTS']}/v1/lock/locks/nightly/acquire", {"ttl_s": 3600})
+    queue = Queue(apis, "jobs", VisibilityTimeout="3600")
+    queue.send("retried")
+    assert queue.receive() == ["retried"]
+    apis.schedule("scheduled", apis.at(3600), queue.arn)
+    apis.put_expiring_item("sessions", 3600)
+    s3 = apis.aws("s3")
+    s3.create_bucket(Bucket="logs")
+    rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}
+    s3.put_bucket_lifecycle_configuration(Bucket="logs", LifecycleConfiguration={"Rules": [rule]})
+    s3.put_object(Bucket="logs", Key="a", Body=b"a")
 
+
+def assert_that_ten_minutes_remain(cluster):
+    apis = apis_of(cluster)
+    queue = Queue(apis, "jobs")
+    s3 = apis.aws("s3")
+
+    def counts():
+        return {
+            "keys": apis.redis("DBSIZE"),
+            "leases": len(apis.etcd("lease/leases").get("leases", ())),  # One is the lock's.
+            "items": apis.aws("dynamodb").scan(TableName="sessions", ConsistentRead=True)["Count"],
+        }
+
+    assert apis.offset_s() == 3000
+    assert counts() == {"keys": 2, "leases": 2, "items": 1}
+    assert queue.receive() == []
+    assert apis.clock({"advance": "11m", "yes": True}).status == 200
+    assert counts() == {"keys": 0, "leases": 0, "items": 0}
+    assert sorted(queue.receive()) == ["retried", "scheduled"]
+    assert s3.list_objects_v2(Bucket="logs")["KeyCount"] == 1
+    assert apis.clock({"advance": "2d", "yes": True}).status == 200
+    assert s3.list_objects_v2(Bucket="logs")["KeyCount"] == 0
+
+
+def test_time_does_not_go_back_after_a_restart_or_a_restore(tmp_path):
     backups = str(tmp_path / "backups")
     with closing(OrreryCluster(tmp_path / "original", services=SERVICES, options=SMALL)) as original:
         apis = apis_of(original)
-        apis.redis("SET", "session", 1, "EX", 3600)
-        apis.put_with_lease("leader", 3600)
-        queue = Queue(apis, "jobs", VisibilityTimeout="3600")
-        queue.send("a")
-        assert queue.receive() == ["a"]
+        store_data_for_an_hour(apis)
         with pytest.raises(ClusterFailed, match="--yes"):
             original.command("clock", "advance", "1h")
         assert apis.clock({"advance": "1h"}).status == 428
-        assert apis.clock({"advance": "50m", "yes": True}).status == 200
+        original.command("clock", "advance", "50m", "--yes")
         original.command("backup", backups)
         original.command("kill", "kv-1")
         original.command("start", "kv-1")
-        assert_the_rest_expires(original)
-    assert (
-        main(["restore", backups, "--data-dir", str(tmp_path / "restored"), "--port-base", str(original.port_base)])
-        == 0
-    )
-    with closing(OrreryCluster(tmp_path / "restored", services=SERVICES, options=SMALL)) as restored:
-        assert_the_rest_expires(restored)
+        assert_that_ten_minutes_remain(original)
+    folder = tmp_path / "restored"
+    assert main(["restore", backups, "--data-dir", str(folder), "--port-base", str(original.port_base)]) == 0
+    with closing(OrreryCluster(folder, services=SERVICES, options=SMALL)) as restored:
+        assert_that_ten_minutes_remain(restored)
