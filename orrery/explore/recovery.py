@@ -19,6 +19,7 @@ from orrery.explore.reruns import Baseline, cluster_words, requests_around_fault
 from orrery.explore.results import FINDING_OUTCOMES, Difference, Rerun, RunOutcome
 from orrery.explore.settings import Settings
 from orrery.explore.state.comparison import Expectation, is_leftover
+from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
 from orrery.explore.state.reading import State
 from orrery.explore.trial import Trial
 
@@ -42,6 +43,8 @@ class _Oracle:
     lock: threading.Lock = field(default_factory=threading.Lock)
     references: dict[bool, list[State]] = field(default_factory=dict)
     """The data of runs without a kill, by whether the recovery has followed. It is empty if a check decides."""
+    usual_deadlines: int = 0
+    """The largest number of future times in one of `references`."""
     first_recoverable: int | None = None
     """A position in `points`, or None if it is not known."""
     problem: str = ""
@@ -63,6 +66,7 @@ class _Verdict:
     message: str = ""
     output: str = ""
     differences: Sequence[Difference] = ()
+    doubt: str = ""
     gaps: Sequence[str] = ()
     """The data that could not be compared, if the rest is right."""
 
@@ -120,7 +124,7 @@ def run_kill(job: Job, settings: Settings, baseline: Baseline, trial: Trial, con
         rerun.outcome = "not-reached"
         rerun.message = verdict.gaps[0]
     elif verdict.outcome in _REPORTED_OUTCOMES:
-        rerun.doubt = "" if rerun.is_finding else _LEFTOVERS
+        rerun.doubt = verdict.doubt
         rerun.message = verdict.message
         rerun.output = verdict.output
         rerun.differences = list(verdict.differences)
@@ -195,6 +199,8 @@ class _Experiment:
                 raise _NoOracle(f"even without a kill, {attempt.failure.message}")
             if attempt.state is not None:
                 self._oracle.references.setdefault(recovers, []).append(attempt.state)
+                deadlines = count_deadlines(attempt.state, attempt.run.ended)
+                self._oracle.usual_deadlines = max(self._oracle.usual_deadlines, deadlines)
 
     def _judge(self, attempt: _Attempt) -> _Verdict:
         if not attempt.run.hits:
@@ -206,8 +212,12 @@ class _Experiment:
         expectations = [Expectation.from_runs(states) for states in self._oracle.references.values()]
         closest = min((expectation.differences(attempt.state) for expectation in expectations), key=_weigh)
         if closest:
-            has_only_leftovers = all(map(is_leftover, closest))
-            return _Verdict("suspicion" if has_only_leftovers else "wrong-state", differences=closest)
+            doubt = ""
+            if all(map(is_leftover, closest)):
+                doubt = _LEFTOVERS
+            elif count_deadlines(attempt.state, attempt.run.ended) > self._oracle.usual_deadlines:
+                doubt = PENDING_DEADLINE
+            return _Verdict("suspicion" if doubt else "wrong-state", differences=closest, doubt=doubt)
         gaps = [gap for expectation in expectations for gap in expectation.gaps(attempt.state)]
         return _Verdict("tolerated", gaps=gaps)
 

@@ -12,6 +12,7 @@ from orrery.explore.recovery import plan_kills, run_kill
 from orrery.explore.reruns import Baseline
 from orrery.explore.results import Difference, Interruption, Rerun
 from orrery.explore.settings import Settings
+from orrery.explore.state.deadlines import PENDING_DEADLINE
 from orrery.explore.state.reading import State
 from plugin.state import ServiceState
 from tests.unit.orrery.explore.observations import passing, request
@@ -139,6 +140,16 @@ def test_an_additional_entry_is_only_a_suspicion() -> None:
     rerun = explore(UntidyJob(resumable=["QUEUED", "RUNNING"]))[2]
     assert (rerun.outcome, rerun.differences) == ("suspicion", [Difference("redis:marker", "value=1", "")])
     assert "only additional entries" in rerun.doubt
+
+
+def test_a_task_whose_lease_is_a_future_timestamp_is_only_a_suspicion() -> None:
+    class LeasingJob(FakeJob):
+        def read_lasting_state(self) -> State:
+            lease = "1970-01-01T00:05:00+00:00" if self.status == "RUNNING" else None  # The run ends at the time 0.
+            return State({"postgres": ServiceState([("postgres:tasks", {"status": self.status, "until": lease})])})
+
+    rerun = explore(LeasingJob(resumable=["QUEUED"]))[2]
+    assert (rerun.outcome, rerun.doubt) == ("suspicion", PENDING_DEADLINE)
 
 
 def test_a_result_that_does_not_repeat_is_flaky() -> None:
