@@ -4,11 +4,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from cluster.pipeline.faults.rule import DELAY_KINDS, PARTIAL, SILENCE, Rule
+from cluster.pipeline.faults.rule import PARTIAL, SILENCE, Rule
 from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.outcomes import REJECTED
 from orrery.explore.observation import Observation
 from orrery.explore.planning import (
+    FAILURE_KINDS,
     find_matches,
     hints_of,
     is_applied_write,
@@ -82,7 +83,7 @@ class Evidence:
     @property
     def pause_s(self) -> float:
         """The time between the failure of the request and the retry that got through, or 0."""
-        if not self.has_recovered or self.rule.kind in DELAY_KINDS:
+        if not self.has_recovered or self.rule.kind not in FAILURE_KINDS:
             return 0.0
         return self._retries[0].time - self.faulted.time
 

@@ -291,3 +291,11 @@ def test_an_outage_is_an_unlimited_wait_only_while_the_client_retries():
 def test_a_hang_without_a_known_cause_is_a_suspicion(fault, requests, doubt):
     result = verdict(fault, hanging(*requests))
     assert (result.outcome, result.doubt) == ("suspicion", doubt)
+
+
+def test_a_later_delivery_is_no_pause_before_a_retry():
+    def receive(**fields):
+        return request("sqs:ReceiveMessage:jobs", ("duplicate",), expiry_s=1, **fields)
+
+    run = failing(receive(fault="duplicate"), receive(time=0.5), errors=[ASSERTION])
+    assert classify(Rule.parse("sqs:ReceiveMessage#1 duplicate"), run, passing(receive())).outcome == "wrong-result"
