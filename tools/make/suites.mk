@@ -46,9 +46,14 @@ iceberg-tests: setup iceberg-peer ## run Iceberg's REST Compatibility Kit agains
 # The number of explorations of the shop with its bugs.
 RUNS ?= 1
 
-shop-test: setup ## explore examples/shop with its bugs and with their fixes, and replay the findings (RUNS=10)
+shop-packages: setup ## install the packages of examples/shop
 	@$(MAKE) --no-print-directory --silent NAME=shop build/examples/shop/.stamp
+
+shop-test: shop-packages ## explore examples/shop with its bugs and with their fixes, and replay the findings (RUNS=5)
 	@SHOP_RUNS=$(RUNS) $(PYTEST) -raP --timeout 900 tests/shop
+
+explore-recall: setup ## explore 20 public bugs of other libraries, before and after their fixes (ONLY=huey-lock; needs Linux, iproute2, git, npm, postgresql)
+	@$(BIN)/python -m tests.recall --only=$(ONLY)
 
 release-programs: setup clients build/programs/.stamp ## run the examples, documented commands and client tests of 0.4 and 0.5 against this checkout (FROM=0.4; needs the tools of conformance)
 	@UPGRADE_FROM=$(FROM) $(PYTEST) tests/upgrade/test_manual.py tests/upgrade/test_settings.py
