@@ -21,7 +21,7 @@ bench-broker: clients kafka-peer ## compare three brokers with Apache Kafka
 bench-cache: ## compare the cache with redis-server (needs redis-server)
 bench-console: ## measure the console's pages with a million keys and records, and 100,000 objects (needs chromium)
 bench-documents: $(if $(ITEMS),,dynalite-peer) ## compare the documents service with dynalite, or measure its memory (ITEMS=5000000)
-bench-explore: ## measure the overhead of one rerun of orrery explore
+bench-explore: shop-packages ## measure the overhead of one rerun of orrery explore, and compare its time to find the bugs of the shop with release 0.5
 bench-fixture: ## measure how long the test fixture takes to start and to reset a cluster
 bench-gateway: clients ## compare one gateway process with other proxies (needs wrk, nginx, haproxy, h2load)
 bench-gateway-faults: ## plot request outcomes while servers behind the gateway fail; writes to build/
@@ -52,6 +52,7 @@ bench-users: ## compare the CPU time per request with and without users
 
 # `make bench-a-b` runs the module bench.a_b, unless the target sets other modules.
 BENCH_MODULES = $(subst -,_,$*)
+bench-explore: BENCH_MODULES = explore explore.shop
 bench-gateway: BENCH_MODULES = gateway json_api gateway_http2
 bench-kv-latency: BENCH_MODULES = kv.latency
 bench-telemetry: BENCH_MODULES = telemetry tracing
