@@ -93,5 +93,5 @@ def _read_events(path: Path, event_type: type[_Event]) -> Iterator[_Event]:
         return
     with path.open("rb") as lines:
         for line in lines:
-            with suppress(msgspec.DecodeError):  # A killed process may leave a part of a line.
+            with suppress(msgspec.DecodeError, UnicodeDecodeError):  # A killed process may leave a part of a line.
                 yield msgspec.json.decode(line, type=event_type)

@@ -6,6 +6,8 @@ const report = require("./report.cjs");
 const TIMEOUT_MS_DEFAULT = 2000;
 const REMOVED_OPTIONS = ["--parallel", "-p", "--watch", "-w", "--bail", "-b"];
 
+const realSetTimeout = setTimeout;
+
 /** Returns the name of each test, and removes those that are not selected. Mocha skips a suite without tests. */
 function selectTests(root) {
   const uniqueName = report.uniqueNames();
@@ -19,6 +21,21 @@ function selectTests(root) {
   return names;
 }
 
+/**
+ * Fails a test with an unhandled rejection, unless it ends within its own timeout after that.
+ * Mocha ignores an assertion that fails in a promise's callback, so the test would seem to hang before it calls `done`.
+ */
+function failAfterUnhandledError(test) {
+  report.onUnhandled((error) => {
+    const fail = () => {
+      if (!test.state) {
+        test.callback(error);
+      }
+    };
+    realSetTimeout(fail, test._timeout || TIMEOUT_MS_DEFAULT);
+  });
+}
+
 function observe(runner) {
   let names = new Map();
   runner.prependListener("start", () => {
@@ -28,6 +45,9 @@ function observe(runner) {
   runner.runTest = function (done) {
     const timeoutMs = this.test._timeout;
     report.start(names.get(this.test), timeoutMs > 0 && timeoutMs !== TIMEOUT_MS_DEFAULT);
+    if (report.selectedTest) {
+      failAfterUnhandledError(this.test);
+    }
     return runTest.call(this, done);
   };
   runner.prependListener("pass", (test) => report.end(names.get(test)));

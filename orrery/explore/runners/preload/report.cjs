@@ -20,6 +20,8 @@ const selection = process.env._ORRERY_EXPLORE_TEST;
 /** The name of the only test to run, or undefined. */
 const selectedTest = selection === EVERY_TEST ? undefined : selection;
 
+const unhandledListeners = [];
+
 function write(event, fields) {
   if (!reportPath) {
     return;
@@ -105,6 +107,13 @@ function describeFailure(error) {
   return { errors: withCauses(error).map(describeError), location: locationOf(stack), stack };
 }
 
+function unhandled(error) {
+  write("unhandled", describeFailure(error));
+  for (const listener of unhandledListeners) {
+    listener(error);
+  }
+}
+
 /** Removes the named options of the runner with their numeric or Boolean values, and adds others. */
 function replaceOptions(names, additions) {
   const kept = [];
@@ -135,5 +144,6 @@ module.exports = {
   skip: (test) => write("skip", { test }),
   fail: (test, error) => write("failure", { test, ...describeFailure(error) }),
   timeOut: (test, error) => write("timeout", { test, ...describeFailure(error) }),
-  unhandled: (error) => write("unhandled", describeFailure(error)),
+  unhandled,
+  onUnhandled: (listener) => unhandledListeners.push(listener),
 };
