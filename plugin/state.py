@@ -11,10 +11,12 @@ values, and splits JSON and other encodings into fields.
 
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import quote
 
 from plugin.service_api import ServiceApiClient
+
+T = TypeVar("T")
 
 ENTRIES_MAX = 20_000
 """The number of one service's entries above which it is not compared."""
@@ -44,16 +46,15 @@ class ServiceState:
         self.require_room(1)
         self.entries.append((place, fields))
 
-    async def add_all(self, place: str, entries: AsyncIterator[Mapping[str, object]]) -> None:
-        """Adds all entries of a place, or none if they exceed PLACE_ENTRIES_MAX."""
-        kept = []
-        async for fields in entries:
-            kept.append(fields)
-            if len(kept) > PLACE_ENTRIES_MAX:
+    async def collect(self, place: str, items: AsyncIterator[T]) -> list[T]:
+        """Returns all items of a place. If they exceed PLACE_ENTRIES_MAX, it records a gap and returns none."""
+        collected = []
+        async for item in items:
+            collected.append(item)
+            if len(collected) > PLACE_ENTRIES_MAX:
                 self.skip_large_place(place)
-                return
-        for fields in kept:
-            self.add(place, fields)
+                return []
+        return collected
 
     def require_room(self, count: int) -> None:
         """Raises TooManyEntries unless `count` further entries fit."""

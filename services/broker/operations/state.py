@@ -1,7 +1,6 @@
 """Describes the messages of queues, the records of topics, and the progress of consumer groups. See `plugin.state`."""
 
 from base64 import b64decode
-from collections import Counter
 from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
@@ -12,24 +11,33 @@ from services.broker.topics.names import INTERNAL_TOPICS
 
 EXCERPT_BYTES = 64 << 10
 """The size at which a value is cut. Its size is compared too."""
-_PAGE = {"limit": 1000, "excerpt_bytes": EXCERPT_BYTES}
 
 
 async def read_state(api: ServiceApiClient, variables: Mapping[str, str], state: ServiceState) -> None:
     """Adds an entry for each message, also in flight, for each committed record, and for each group's lag."""
     for queue in (await api.request("/v1/broker/queues"))["queues"]:
-        await state.add_all(f"sqs:{queue['name']}", _list_messages(api, queue["name"]))
+        place = f"sqs:{queue['name']}"
+        for fields in await state.collect(place, _list_messages(api, queue["name"])):
+            state.add(place, fields)
+    names = (await api.request("/v1/broker/groups"))["groups"]
+    groups = [await api.request(resource_path("groups", name)) for name in names]
     for topic in (await api.request("/v1/broker/topics"))["topics"]:
         if topic["name"] not in INTERNAL_TOPICS:
-            await state.add_all(f"kafka:{topic['name']}", _list_records(api, topic["name"]))
-    for name in (await api.request("/v1/broker/groups"))["groups"]:
-        group = await api.request(resource_path("groups", name))
-        # Unlike the offsets, the lag depends neither on the choice of partitions nor on aborted transactions.
-        lags = Counter[str]()
-        for offset in group["offsets"]:
-            lags[offset["topic"]] += int(offset["lag"])
-        for topic_name, lag in lags.items():
-            state.add(f"kafka:{topic_name} (group {name})", {"lag": lag})
+            await _read_topic(api, topic["name"], groups, state)
+
+
+async def _read_topic(api: ServiceApiClient, topic: str, groups: list[Any], state: ServiceState) -> None:
+    place = f"kafka:{topic}"
+    records = await state.collect(place, _list_records(api, topic))
+    for record in records:
+        fields = {name: _to_value(record.get(name)) for name in ("key", "value")}
+        state.add(place, {**fields, "headers": _to_headers(record["headers"])})
+    for group in groups:
+        offsets = {each["partition"]: int(each["offset"]) for each in group["offsets"] if each["topic"] == topic}
+        # Unlike the offsets, this count depends neither on the choice of partitions nor on aborted transactions.
+        lag = sum(int(record["offset"]) >= offsets.get(record["partition"], 0) for record in records)
+        if offsets:
+            state.add(place, {"group": group["name"], "lag": lag})
 
 
 async def _list_messages(api: ServiceApiClient, queue: str) -> AsyncIterator[dict[str, object]]:
@@ -47,21 +55,18 @@ async def _list_messages(api: ServiceApiClient, queue: str) -> AsyncIterator[dic
         first_id = page.get("next_id", "")
 
 
-async def _list_records(api: ServiceApiClient, topic: str) -> AsyncIterator[dict[str, object]]:
-    positions: dict[str, str] = {}
+async def _list_records(api: ServiceApiClient, topic: str) -> AsyncIterator[Any]:
+    """Yields the committed records."""
+    request: dict[str, object] = {"limit": 1000, "excerpt_bytes": EXCERPT_BYTES}
     while True:
-        request = {**_PAGE, "positions": positions, "partitions": list(map(int, positions))}
         page = await api.query(f"{resource_path('topics', topic)}/search", request)
         for record in page["records"]:
             if not record["control"] and record["transaction"] in ("", "committed"):
-                yield {
-                    "key": _to_value(record.get("key")),
-                    "value": _to_value(record.get("value")),
-                    "headers": _to_headers(record["headers"]),
-                }
-        positions = page["positions"]
-        if not positions:
+                yield record
+        if not page["positions"]:
             return
+        request["positions"] = page["positions"]
+        request["partitions"] = list(map(int, page["positions"]))
 
 
 def _to_headers(headers: list[Any]) -> dict[str, object]:

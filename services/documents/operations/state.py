@@ -15,7 +15,9 @@ async def read_state(api: ServiceApiClient, variables: Mapping[str, str], state:
     response = await api.request("/v1/documents/tables")
     for table in response["tables"]:
         items = list_all(api, f"/v1/documents/items?table={quote(table['name'])}&limit=1000", "items")
-        await state.add_all(f"dynamodb:{table['name']}", (_to_fields(json.loads(item)) async for item in items))
+        place = f"dynamodb:{table['name']}"
+        for item in await state.collect(place, items):
+            state.add(place, _to_fields(json.loads(item)))
 
 
 def _to_fields(item: Mapping[str, Any]) -> dict[str, object]:

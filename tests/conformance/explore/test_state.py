@@ -142,6 +142,13 @@ def test_objects_and_documents(cluster: JobCluster) -> None:
     assert entries(state, "documents") == ["dynamodb:users cart.items.0=2 name=a tags.member=x"]
 
 
+def test_a_lock_is_held_until_the_timeouts_elapse(cluster: JobCluster) -> None:
+    request_blocking("lock", cluster.data_dir, "/v1/lock/locks/report/acquire", {"ttl_s": 600})
+    assert any(line.startswith("etcd:report/") for line in entries(cluster.read_state(), "kv"))
+    cluster.let_timeouts_elapse()
+    assert not any("report" in line for line in entries(cluster.read_state(), "kv"))
+
+
 def test_other_services(cluster: JobCluster) -> None:
     data_dir = cluster.data_dir
     request_blocking("kv", data_dir, "/v3/kv/put", {"key": encode("mode"), "value": encode("on")})
