@@ -235,7 +235,8 @@ def _choose_stage(run: Observation, position: int, kind: str, wait_s: float) -> 
     if kind in UNLIMITED_KINDS:
         return Stage.UNLIMITED_WAIT
     if kind in DELAY_KINDS:
-        return Stage.KNOWN_HAZARD if wait_s <= EXPIRY_MARGIN_S else Stage.DELAY
+        is_read_under_lock = wait_s <= EXPIRY_MARGIN_S and not is_attempted_write(run.requests[position])
+        return Stage.KNOWN_HAZARD if is_read_under_lock else Stage.DELAY
     if kind == DROP_RESPONSE and is_applied_write(run.requests[position]):
         return Stage.RETRIED_WRITE
     if kind == DROP_REQUEST and _is_second_write(run, position):

@@ -61,7 +61,7 @@ def run_baseline(runner: Runner, settings: Settings, target: Target, usual_s: fl
 
 
 def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Trial, confirmations: int = 1) -> Rerun:
-    """Returns a trial's result. A finding has repeated `confirmations` times, under the rule of its replay command."""
+    """Returns a trial's result. A finding has repeated `confirmations` times, unless the requests predict it."""
     rule = Rule.parse(trial.rule)
     patience_s = _choose_patience_s(settings, baseline, rule)
     if trial.skipped_s:
@@ -71,8 +71,9 @@ def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Tri
             return _describe_rerun(settings, baseline, rule, run, verdict)
     run = _run(runner, baseline, rule, patience_s)
     verdict = classify(rule, run, baseline.run)
-    is_failure = verdict.outcome in FINDING_OUTCOMES
-    if is_failure and not _is_confirmed(runner, settings, baseline, rule, verdict, confirmations):
+    is_predicted = verdict.outcome == "hang" and _loses_awaited_element(baseline, rule)
+    needs_confirmation = verdict.outcome in FINDING_OUTCOMES and not is_predicted
+    if needs_confirmation and not _is_confirmed(runner, settings, baseline, rule, verdict, confirmations):
         verdict = verdict._replace(outcome="flaky")
     return _describe_rerun(settings, baseline, rule, run, verdict)
 

@@ -9,8 +9,8 @@ TIME_SLICE_S = 10.0
 """The time spent on a test's reruns that postpones its other trials as much as one earlier try of their combination."""
 EQUAL_FINDINGS_MAX = 3
 """The number of a test's findings on one line after which its other trials follow those of all other tests."""
-_EARLIER_TRIES = {Stage.UNLIMITED_WAIT: 2, Stage.DELAY: 3}
-"""The number of tries that each combination of the fast stages gets before a slow stage starts."""
+_EARLIER_TRIES = {Stage.INTERRUPTION: 1, Stage.OTHER_FAULT: 1, Stage.UNLIMITED_WAIT: 3, Stage.DELAY: 4}
+"""The number of tries that count against each trial of a later stage, so that it follows the earlier stages."""
 
 
 class Schedule:

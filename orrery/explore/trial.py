@@ -20,7 +20,7 @@ class Stage(IntEnum):
     RETRIED_WRITE = auto()
     """The response to a write is lost, so the client may repeat an applied write."""
     KNOWN_HAZARD = auto()
-    """A response is partial, stale or duplicated, a second write is lost, or a lock expires during a request."""
+    """A response is partial, stale or duplicated, a second write is lost, or a lock expires during a read."""
     INTERRUPTION = auto()
     """The stage of all methods except `fault`."""
     OTHER_FAULT = auto()

@@ -134,7 +134,7 @@ def test_a_suspicion_is_not_confirmed_and_names_the_caller():
     assert rerun.requests
 
 
-@pytest.mark.parametrize(("block_s", "limits_s"), [(None, [30, 30, 7.5]), (0, [7.5, 30, 7.5])])
+@pytest.mark.parametrize(("block_s", "limits_s"), [(None, [30, 30, 7.5]), (0, [7.5])])
 def test_a_known_hang_gets_a_shorter_limit(block_s, limits_s):
     baseline = passing(request("redis:BLPOP:a", is_idempotent=False, block_s=block_s))
     lost = request("redis:BLPOP:a", is_idempotent=False, fault="drop-response")

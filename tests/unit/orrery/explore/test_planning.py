@@ -155,8 +155,9 @@ def test_retried_writes_go_first_then_crashes_and_delays_last():
     while trial := schedule.peek():
         schedule.start(trial)
         order.append((trial.test, trial.rule))
-    fast = ["redis:SET:a#1 drop-response", "crash", "redis:SET:a#1 error", "redis:GET:a#1 drop-response"]
-    assert order[:8] == [(test, rule) for test in ("one", "two") for rule in fast]
+    fast = ["crash", "redis:SET:a#1 error", "redis:GET:a#1 drop-response"]
+    assert order[:2] == [(test, "redis:SET:a#1 drop-response") for test in ("one", "two")]
+    assert order[2:8] == [(test, rule) for test in ("one", "two") for rule in fast]
     assert [rule.split()[1] for _, rule in order[8:]] == ["silence", "silence", "delay=6s", "delay=6s"]
 
 
