@@ -46,6 +46,8 @@ class CallRecord(msgspec.Struct, array_like=True):
     """Like `start_s`, a Unix time."""
     result: str
     """A phrase such as `returns None` or `raises KeyError`."""
+    location: str = ""
+    """The `PATH:LINE` at which the function is defined."""
 
 
 class ErrorText(msgspec.Struct, frozen=True):

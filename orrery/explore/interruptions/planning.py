@@ -153,7 +153,7 @@ def _make_trial(test: str, run: Observation, call: PlannedCall, cause: Cause, po
         call=call,
         fault_rule=f"{target} {_FAULTS[cause]}",
         interruption=Interruption(cause, previous, _name_request(entry)),
-        caller=run.callers.get(point.position, Caller(record.function, "")),
+        caller=run.callers.get(point.position, Caller(record.function, record.location)),
         follows_write=point.previous is not None,
     )
 

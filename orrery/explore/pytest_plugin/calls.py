@@ -194,8 +194,13 @@ class CallRecorder(CallTracer):
             yield
 
     def on_end(self, call: Call, result: Result) -> None:
-        if len(self.calls) < CALLS_MAX and not call.is_concurrent:
-            self.calls.append((call.function, call.number, call.start_s, read_clock(), result.kind))
+        if call.is_concurrent or len(self.calls) >= CALLS_MAX:
+            return
+        code = call.frame.f_code
+        _, _, path_in_package = code.co_filename.rpartition("-packages/")
+        path = path_in_project(code.co_filename, self._root) or path_in_package
+        location = f"{path}:{code.co_firstlineno}"
+        self.calls.append((call.function, call.number, call.start_s, read_clock(), result.kind, location))
 
     def _record_send(self, connection: socket, *_: object, **__: object) -> None:
         address = _socket.socket.getsockname(connection)

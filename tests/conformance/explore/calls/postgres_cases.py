@@ -12,7 +12,7 @@ import pytest
 @pytest.fixture
 def db():
     with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as connection:
-        connection.execute("CREATE SCHEMA queue; SET search_path = queue")
+        connection.execute("DROP SCHEMA IF EXISTS queue CASCADE; CREATE SCHEMA queue; SET search_path = queue")
         connection.execute("CREATE TABLE tasks (id int, status text, runs int, leased_until timestamptz)")
         connection.execute("INSERT INTO tasks VALUES (1, 'NEW', 0)")
         yield connection

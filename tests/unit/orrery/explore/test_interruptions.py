@@ -137,7 +137,10 @@ def deposits(balance, count, **results):
 def test_a_lost_update_is_a_race_unless_one_call_is_turned_away():
     references = [deposits(10, 1)], [deposits(20, 2, first="returns None")]
     lost = verdicts.judge_race(deposits(10, 2, first="returns None"), *references)
-    assert (lost.outcome, lost.differences) == ("wrong-state", [Difference("postgres:tasks", "balance=10", "balance=20")])
+    assert (lost.outcome, lost.differences) == (
+        "wrong-state",
+        [Difference("postgres:tasks", "balance=10", "balance=20")],
+    )
     assert verdicts.judge_race(deposits(20, 2, first="returns None"), *references).outcome == "tolerated"
     assert verdicts.judge_race(deposits(10, 2, first="raises Conflict"), *references).outcome == "tolerated"
     assert verdicts.judge_race(deposits(10, 1, first="returns None"), *references).outcome == "tolerated"
