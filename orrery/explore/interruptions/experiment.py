@@ -75,6 +75,8 @@ class Record:
     is_hit: bool = False
     state: State | None = None
     """The data after the second call, or None if the experiment did not get that far."""
+    added_entries: int = 0
+    """The change in the number of rows, keys and messages. Only a single call without an advance records it."""
     ended: float = 0.0
     """The Unix time at which the state was read."""
     problem: str = ""
@@ -107,6 +109,8 @@ class Experiment(CallObserver):
         self._usual_s_max = 2 * (call.end_s - call.start_s)
         self._limit_s = self._usual_s_max + CALL_HANG_FACTOR * hang_after_s
         self._record = Record()
+        self._earlier_state: State | None = None
+        """The data before a race's single reference call."""
 
     def run(self) -> Record:
         target = self._baseline.target
@@ -173,6 +177,8 @@ class Experiment(CallObserver):
             return False
         if self._setup.advances_clock:
             self._cluster.let_timeouts_elapse()
+        elif not self._setup.has_twin:
+            self._earlier_state = self._cluster.read_state()
         self._cluster.start_recording("")
         return True
 
@@ -188,6 +194,12 @@ class Experiment(CallObserver):
             record.state = self._cluster.read_lasting_state()
         else:
             record.state = self._cluster.read_state()
+        if self._earlier_state is not None:
+            record.added_entries = _count_entries(record.state) - _count_entries(self._earlier_state)
+
+
+def _count_entries(state: State) -> int:
+    return sum(len(service.entries) for service in state.services.values())
 
 
 def _describe_servers(environment: Mapping[str, str]) -> dict[str, Any]:

@@ -64,7 +64,7 @@ def plan_interruptions(test: str, run: Observation, settings: Settings) -> list[
         for cause in _select_causes(settings):
             for point in _find_distinct_points(run, positions, cause)[:POINTS_PER_CALL_MAX]:
                 trial = _make_trial(test, run, call, cause, point)
-                trials.setdefault(trial.combination, trial)
+                trials.setdefault((cause, record.function, *_shape_of_point(run, point)), trial)
     return list(trials.values())
 
 
@@ -122,14 +122,22 @@ def _find_distinct_points(run: Observation, positions: range, cause: Cause) -> l
 
 
 def _shape_of_point(run: Observation, point: Point) -> _Shape:
+    """Returns a value that is equal for the repetitions of a loop."""
+    shape = list(_locate_point(run, point))
+    for position in point:
+        if position is not None:
+            resources = run.requests[position].resources[:1]
+            shape += [without_numbers(without_generated_parts(name)) for name in resources]
+    return tuple(shape)
+
+
+def _locate_point(run: Observation, point: Point) -> _Shape:
     """Returns a value that is equal for the same two lines of the application, also in other tests."""
     shape: list[str] = []
     for position in point:
         if position is None:
             continue
-        entry = run.requests[position]
-        shape += action_of(entry)
-        shape += [without_numbers(without_generated_parts(name)) for name in entry.resources[:1]]
+        shape += action_of(run.requests[position])
         if caller := run.callers.get(position):
             shape.append(caller.location)
     return tuple(shape)
@@ -142,7 +150,7 @@ def _make_trial(test: str, run: Observation, call: PlannedCall, cause: Cause, po
     target = _format_target(run.requests[start : point.position + 1], _FAULTS[cause])
     call_name = record.function if record.number == 1 else f"{record.function}#{record.number}"
     previous = "" if point.previous is None else _name_request(run.requests[point.previous])
-    place = " ".join((record.function, *_shape_of_point(run, point)))
+    place = " ".join((record.function, *_locate_point(run, point)))
     return CallTrial(
         test=test,
         rule=f"{cause} in {call_name} at {target}",

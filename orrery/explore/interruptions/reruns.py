@@ -7,6 +7,7 @@ from orrery.explore.interruptions.planning import CRASH, FAULT_NAMES, CallTrial
 from orrery.explore.interruptions.points import is_lasting_write
 from orrery.explore.interruptions.verdicts import Verdict, has_handled_error, judge_race, judge_recovery
 from orrery.explore.job import Job
+from orrery.explore.observation import Caller
 from orrery.explore.planning import action_of
 from orrery.explore.pytest_plugin.connection import DIES
 from orrery.explore.reruns import Baseline, cluster_words, requests_around_fault
@@ -35,6 +36,9 @@ def run_interruption(job: Job, settings: Settings, baseline: Baseline, trial: Ca
         except _Unexplorable as error:
             call.problem = f"{call.record.function} cannot be interrupted and repeated: it {error}"
             verdict = Verdict("not-reached", message=call.problem)
+    caller = trial.caller
+    if verdict.message:  # A wrong result belongs to the whole call, at whichever request it was held.
+        caller = Caller(call.record.function, call.record.location)
     rerun = Rerun(
         test=trial.test,
         rule=trial.rule,
@@ -43,8 +47,8 @@ def run_interruption(job: Job, settings: Settings, baseline: Baseline, trial: Ca
         duration_s=time.monotonic() - start_s,
         message=verdict.message,
         doubt=verdict.doubt,
-        function=trial.caller.function,
-        function_location=trial.caller.location,
+        function=caller.function,
+        function_location=caller.location,
         interruption=trial.interruption,
         differences=list(verdict.differences),
     )

@@ -1,26 +1,23 @@
 """Judges an interrupted call by the runs in which the call is made once, and twice in a row."""
 
-import re
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
 
+from cluster.pipeline.log_entry import LogEntry
 from orrery.explore.interruptions.experiment import Record, Result
 from orrery.explore.interruptions.points import is_lasting_write
-from orrery.explore.job_cluster import TIMEOUTS_S
+from orrery.explore.names import without_generated_parts, without_numbers
 from orrery.explore.planning import action_of
 from orrery.explore.results import Difference, RunOutcome
 from orrery.explore.state.comparison import Expectation
-from orrery.explore.state.fields import split_fields
+from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
 
 HANDLED_ERROR = "the call has handled the error with further writes, which may record the failure on purpose"
+NOTICED_INTERRUPTION = "the repeat has noticed the interruption, and may record it or complete the recovery later"
 NOTICED_RACE = "one call has noticed the other, and may record that on purpose"
-PENDING_DEADLINE = "the data has a deadline in the future, after which the application may recover it"
+REPEATED_CHANGE = "both calls have made the same change, and neither has obtained anything"
 ORPHANED_OBJECTS = "the only difference is an unused object"
-
-_UNIX_TIME = re.compile(r"([0-9]{10})(?:[0-9]{3}){0,3}(?:\.[0-9]{1,12})?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +41,8 @@ def judge_recovery(record: Record, once: Sequence[Record], twice: Sequence[Recor
         doubt = HANDLED_ERROR
     elif _count_deadlines(record) > max(map(_count_deadlines, (*once, *twice))):
         doubt = PENDING_DEADLINE
+    elif _has_noticed_interruption(record, once, twice):
+        doubt = NOTICED_INTERRUPTION
     elif all(each.place.startswith("s3:") and not each.expected for each in differences):
         doubt = ORPHANED_OBJECTS
     return Verdict("suspicion" if doubt else "wrong-state", differences, doubt=doubt)
@@ -59,7 +58,11 @@ def judge_race(record: Record, once: Sequence[Record], twice: Sequence[Record]) 
         message = f"each call {record.first.kind}, but the second of two calls in a row {serial.second.kind}"
         if record.first.kind == serial.second.kind:
             message = "both calls return the same value, but two calls in a row return different ones"
-        return Verdict("wrong-state" if differences else "wrong-result", differences, message)
+        if differences:
+            return Verdict("wrong-state", differences, message)
+        if _obtains_something(record.first, once[0]):
+            return Verdict("wrong-result", message=message)
+        return Verdict("suspicion", message=message, doubt=REPEATED_CHANGE)
     if not differences:
         return _accept(record, twice)
     if not _has_noticed_race(record, serial, once[0]):
@@ -100,6 +103,15 @@ def _have_both_won(record: Record, serial: Record) -> bool:
     return has_one_winner and record.second == winner != serial.second and winner.kind == serial.first.kind
 
 
+def _obtains_something(result: Result, alone: Record) -> bool:
+    """Returns whether the winner gets a lock, a claim or a value. Two calls may delete or cancel the same thing."""
+    if result.kind == "returns None":
+        return alone.added_entries > 0
+    if result.kind in ("returns True", "returns int"):
+        return alone.added_entries >= 0
+    return True
+
+
 def _has_noticed_race(record: Record, serial: Record, alone: Record) -> bool:
     """Returns whether a call has a result or a set of writes that it has neither alone nor after the other."""
     has_stable_values = serial.first == alone.second
@@ -122,21 +134,22 @@ def _count_writes(record: Record) -> Counter[tuple[str, str]]:
 
 
 def _count_deadlines(record: Record) -> int:
-    """Counts the times that would be past if the clocks of the application and of PostgreSQL had advanced too."""
     assert record.state is not None
-    count = 0
-    for service in record.state.services.values():
-        for _, entry in service.entries:
-            times = [_parse_time(value) for _, value in split_fields(entry)]
-            count += sum(record.ended < time_s < record.ended + TIMEOUTS_S for time_s in times)
-    return count
+    return count_deadlines(record.state, record.ended)
 
 
-def _parse_time(text: str) -> float:
-    """Returns the Unix time of a timestamp in ISO 8601, or in seconds or a finer unit. It is 0 for any other text."""
-    if match := _UNIX_TIME.fullmatch(text):
-        return int(match[1])
-    with suppress(ValueError, OverflowError):
-        moment = datetime.fromisoformat(text)
-        return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
-    return 0.0
+def _has_noticed_interruption(record: Record, once: Sequence[Record], twice: Sequence[Record]) -> bool:
+    """Returns whether the repeat has written where no run without faults does. Random names make that unknown."""
+    first, *others = [_name_writes(reference.second_requests) for reference in once]
+    if any(other != first for other in others):
+        return False
+    usual = first.union(*(_name_writes(reference.second_requests) for reference in twice))
+    return not _name_writes(record.second_requests) <= usual
+
+
+def _name_writes(requests: Sequence[LogEntry]) -> set[tuple[str, ...]]:
+    names = set()
+    for entry in filter(is_lasting_write, requests):
+        for resource in entry.resources:
+            names.add((entry.protocol, without_numbers(without_generated_parts(resource))))
+    return names

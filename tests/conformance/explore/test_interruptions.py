@@ -32,7 +32,7 @@ def test_a_crash_is_found_in_synchronous_and_asynchronous_calls(project):
     [(test, [reason])] = report["incomplete_tests"].items()
     assert (test, "a thread" in reason) == ("redis_cases.py::test_thread", True)
     transfer = findings["crash in Bank.transfer at redis:INCRBY#1"]
-    assert transfer["function"] == "Bank.transfer"
+    assert transfer["function"] == "Bank._call"
     assert transfer["interruption"] == {"cause": "crash", "before": "redis:DECRBY alice", "after": "redis:INCRBY bob"}
     assert [(each["actual"], each["expected"]) for each in transfer["differences"]] == [("value=80", "value=90")]
 

@@ -1,63 +1,100 @@
-"""An application on Redis, with correct and faulty ways to survive crashes, errors and races."""
+"""An application with correct and faulty ways to survive crashes, errors and races.
 
+Its minimal Redis clients use database 3, and cannot detect a fork.
+"""
+
+import asyncio
 import os
+import socket
 import threading
+import time
 from queue import SimpleQueue
+from urllib.parse import urlsplit
 
-import redis
-import redis.asyncio
-
-URL = os.environ["REDIS_URL"] + "/3"
-store = redis.Redis.from_url(URL)
+ADDRESS = (urlsplit(os.environ["REDIS_URL"]).hostname, urlsplit(os.environ["REDIS_URL"]).port)
+NIL = "-1"
 
 
-def lock_in_two_steps(name):
-    if store.setnx(name, "held"):
-        store.expire(name, 60)
+class Store:
+    def __init__(self):
+        self._connect()
+
+    def call(self, *commands):
+        """Sends a pipeline, and returns the last reply."""
+        self._socket.sendall("".join(f"{command}\r\n" for command in commands).encode())
+        return [self._read_reply() for _ in commands][-1]
+
+    def _connect(self):
+        self._socket = socket.create_connection(ADDRESS)
+        self._lines = self._socket.makefile()
+        self.call("SELECT 3")
+
+    def _read_reply(self):
+        line = self._lines.readline().strip()
+        if not line:
+            self._connect()
+            raise ConnectionError("closed by the server")
+        return self._lines.readline().strip() if line.startswith("$") and line != "$-1" else line[1:]
 
 
-def register_in_safe_order(name):
-    store.hset("users", name, "active")
-    store.sadd("names", name)
+def lock_in_two_steps(store, name):
+    if store.call(f"SETNX {name} held") == "1":
+        store.call(f"EXPIRE {name} 60")
 
 
-def count_in_pipeline():
-    store.pipeline(transaction=False).incr("visits").incr("total").execute()
+def register_in_safe_order(store, name):
+    store.call(f"HSET users {name} active")
+    store.call(f"SADD names {name}")
 
 
-def process_and_always_acknowledge():
-    job = store.lindex("jobs", 0)
-    if job is None:
+def count_in_pipeline(store):
+    store.call("INCR visits", "INCR total")
+
+
+def process_and_always_acknowledge(store):
+    job = store.call("LINDEX jobs 0")
+    if job == NIL:
         return
     try:
-        store.sadd("done", job)
+        store.call(f"SADD done {job}")
     finally:
-        store.lrem("jobs", 1, job)
+        store.call(f"LREM jobs 1 {job}")
 
 
-def claim_after_check():
-    if store.exists("owner"):
+def claim_after_check(store):
+    if store.call("EXISTS owner") == "1":
         return False
-    store.set("owner", "me")
+    store.call("SET owner me")
     return True
 
 
-def deposit_under_lock():
-    with store.lock("account", timeout=60, sleep=0.01):
-        store.set("balance", int(store.get("balance") or 0) + 10)
+def deposit_under_lock(store):
+    while store.call("SET account locked NX EX 60") == NIL:
+        time.sleep(0.01)
+    balance = int(store.call("GET balance"))
+    store.call(f"SET balance {balance + 10}")
+    store.call("DEL account")
 
 
 class Bank:
-    def __init__(self):
-        self.store = redis.asyncio.Redis.from_url(URL)
+    async def open(self):
+        self._reader, self._writer = await asyncio.open_connection(*ADDRESS)
+        await self._call("SELECT 3")
+        await asyncio.to_thread(int)  # This starts the executor's thread.
 
     async def transfer(self, amount):
-        await self.store.decrby("alice", amount)
-        await self.store.incrby("bob", amount)
+        await self._call(f"DECRBY alice {amount}")
+        await asyncio.to_thread(int)
+        await self._call(f"INCRBY bob {amount}")
+
+    async def _call(self, command):
+        self._writer.write(f"{command}\r\n".encode())
+        await self._reader.readline()
 
 
 class Worker:
     def __init__(self):
+        self._store = Store()
         self._jobs = SimpleQueue()
         self._results = SimpleQueue()
         threading.Thread(target=self._run, daemon=True).start()
@@ -69,4 +106,4 @@ class Worker:
     def _run(self):
         while True:
             self._jobs.get()
-            self._results.put(lock_in_two_steps("worker"))
+            self._results.put(lock_in_two_steps(self._store, "worker"))

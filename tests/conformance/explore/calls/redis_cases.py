@@ -3,50 +3,59 @@
 import asyncio
 import unittest
 
+import pytest
 import redis_app as app
+
+
+@pytest.fixture
+def store():
+    return app.Store()
 
 
 class Locks(unittest.TestCase):
     def test_lock(self):
-        app.lock_in_two_steps("lock")
-        self.assertGreater(app.store.ttl("lock"), 0)
+        store = app.Store()
+        app.lock_in_two_steps(store, "lock")
+        assert int(store.call("TTL lock")) > 0
 
 
-def test_safe_order():
-    app.register_in_safe_order("ann")
-    assert app.store.sismember("names", "ann")
+def test_safe_order(store):
+    app.register_in_safe_order(store, "ann")
+    assert store.call("SISMEMBER names ann") == "1"
 
 
-def test_pipeline():
-    app.count_in_pipeline()
-    assert app.store.get("total") == b"1"
+def test_pipeline(store):
+    app.count_in_pipeline(store)
+    assert store.call("GET total") == "1"
 
 
-def test_transfer():
+def test_transfer(store):
     async def transfer():
         bank = app.Bank()
-        await bank.store.set("alice", 100)
+        await bank.open()
         await asyncio.wait_for(bank.transfer(10), 60)
-        return await bank.store.get("bob")
 
-    assert asyncio.run(transfer()) == b"10"
+    store.call("SET alice 100")
+    asyncio.run(transfer())
+    assert store.call("GET bob") == "10"
 
 
-def test_thread():
+def test_thread(store):
     app.Worker().submit()
-    assert app.store.exists("worker")
+    assert store.call("EXISTS worker") == "1"
 
 
-def test_acknowledgement():
-    app.store.rpush("jobs", "mail")
-    app.process_and_always_acknowledge()
-    assert app.store.sismember("done", "mail")
+def test_acknowledgement(store):
+    store.call("RPUSH jobs mail")
+    app.process_and_always_acknowledge(store)
+    assert store.call("SISMEMBER done mail") == "1"
 
 
-def test_claim():
-    assert app.claim_after_check()
+def test_claim(store):
+    assert app.claim_after_check(store)
 
 
-def test_deposit():
-    app.deposit_under_lock()
-    assert app.store.get("balance") == b"10"
+def test_deposit(store):
+    store.call("SET balance 0")
+    app.deposit_under_lock(store)
+    assert store.call("GET balance") == "10"

@@ -47,7 +47,7 @@ async def serve(stop):
     inner()
 """
 app = ModuleType("app")
-exec(compile(SOURCE, "/application/app.py", "exec"), vars(app))  # noqa: S102 - the code must be in another file
+exec(compile(SOURCE, "/application/app.py", "exec"), vars(app))
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ def test_only_the_outermost_call_counts(record):
 
 def test_a_call_through_a_test_framework_counts(record):
     with record() as calls:
-        unittest.TestCase().assertRaises(KeyError, app.fail)
+        unittest.TestCase().assertRaises(KeyError, app.fail)  # noqa: PT027 - the call passes through unittest
     assert calls == [("fail", 1, "raises KeyError")]
 
 

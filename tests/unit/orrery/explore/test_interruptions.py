@@ -108,6 +108,7 @@ def task(**fields):
 
 
 DONE = task(status="DONE")
+NOTICED = dataclasses.replace(record([]), second_requests=[write("redis:SADD:abandoned")])
 HANDLED = [write("redis:SET:a", fault="outage", is_applied=False), write("redis:DEL:b", time=1.0)]
 
 
@@ -121,6 +122,7 @@ HANDLED = [write("redis:SET:a", fault="outage", is_applied=False), write("redis:
         (record([task(status="RUNNING", until=(NOW_S + 60) * 1000)]), "suspicion", verdicts.PENDING_DEADLINE),
         (record([task(status="RUNNING", since=NOW_S - 1)]), "wrong-state", ""),
         (record([task(status="FAILED")], requests=HANDLED), "suspicion", verdicts.HANDLED_ERROR),
+        (NOTICED, "suspicion", verdicts.NOTICED_INTERRUPTION),
         (record([], requests=HANDLED), "wrong-state", ""),
         (record([DONE, ("s3:files", {"key": "a"})]), "suspicion", verdicts.ORPHANED_OBJECTS),
     ],
@@ -153,3 +155,18 @@ def test_two_winners_are_a_race_even_if_the_data_is_right():
     references = [record([DONE], second=won)], [record([DONE], first=won, second=lost)]
     assert verdicts.judge_race(record([DONE], first=won, second=won), *references).outcome == "wrong-result"
     assert verdicts.judge_race(record([DONE], first=lost, second=won), *references).outcome == "tolerated"
+
+
+@pytest.mark.parametrize(
+    ("won", "added_entries", "outcome"),
+    [
+        ("returns None", 1, "wrong-result"),
+        ("returns None", 0, "suspicion"),
+        ("returns True", -1, "suspicion"),
+        ("returns Job", -1, "wrong-result"),
+    ],
+)
+def test_two_calls_may_delete_or_cancel_the_same_thing(won, added_entries, outcome):
+    alone = dataclasses.replace(record([], second=won), added_entries=added_entries)
+    serial = record([], first=won, second="raises KeyError")
+    assert verdicts.judge_race(record([], first=won, second=won), [alone], [serial]).outcome == outcome
