@@ -72,7 +72,7 @@ class Survey:
             return
         self._on_count(len(tests))
         if suite.failure is not None and not has_failure:
-            problem = f"{suite.exit_message}, although none of its tests failed{_last_lines(suite.output)}"
+            problem = f"{suite.exit_message}, although none of its tests failed; `orrery run` shows its output"
             yield self._whole_command, Observation(status="incomplete", failure=Failure(message=problem))
         # A test that runs alone repeats the command's build steps and the loading of the files.
         starts = [run.ended - run.duration_s for run in known_runs if run.status == "passed"]
