@@ -8,14 +8,16 @@ from cluster.pipeline.log_entry import LogEntry
 from orrery.explore.interruptions.experiment import Record, Result
 from orrery.explore.interruptions.points import is_lasting_write
 from orrery.explore.names import without_generated_parts, without_numbers
-from orrery.explore.planning import action_of
+from orrery.explore.planning import action_of, is_significant
 from orrery.explore.results import Difference, RunOutcome
 from orrery.explore.state.comparison import Expectation
 from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
+from orrery.explore.state.masks import mask_text
 
 HANDLED_ERROR = "the call has handled the error with further writes, which may record the failure on purpose"
 NOTICED_INTERRUPTION = "the repeat has noticed the interruption, and may record it or complete the recovery later"
 NOTICED_RACE = "one call has noticed the other, and may record that on purpose"
+OVERWRITTEN_VALUE = "the call only overwrites the differing keys, as it would a status or statistics"
 REPEATED_CHANGE = "both calls have made the same change, and neither has obtained anything"
 ORPHANED_OBJECTS = "the only difference is an unused object"
 
@@ -65,11 +67,14 @@ def judge_race(record: Record, once: Sequence[Record], twice: Sequence[Record]) 
         return Verdict("suspicion", message=message, doubt=REPEATED_CHANGE)
     if not differences:
         return _accept(record, twice)
-    if not _has_noticed_race(record, serial, once[0]):
-        return Verdict("wrong-state", differences)
-    if not _compare(record, once):
+    has_noticed = _has_noticed_race(record, serial, once[0])
+    if has_noticed and not _compare(record, once):
         return _accept(record, once)
-    return Verdict("suspicion", differences, doubt=NOTICED_RACE)
+    if has_noticed:
+        return Verdict("suspicion", differences, doubt=NOTICED_RACE)
+    if _are_overwritten_values(differences, once[0]):
+        return Verdict("suspicion", differences, doubt=OVERWRITTEN_VALUE)
+    return Verdict("wrong-state", differences)
 
 
 def has_handled_error(record: Record) -> bool:
@@ -109,6 +114,24 @@ def _obtains_something(result: Result, alone: Record) -> bool:
         return alone.added_entries > 0
     if result.kind in ("returns True", "returns int"):
         return alone.added_entries >= 0
+    return True
+
+
+def _are_overwritten_values(differences: Sequence[Difference], alone: Record) -> bool:
+    """Returns whether the differences are values of Redis keys that the call writes but never reads."""
+    written = set()
+    read = set()
+    for entry in filter(is_significant, alone.second_requests):
+        places = {f"redis:{mask_text(key, masks_ids=False)}" for key in entry.resources}
+        if is_lasting_write(entry):
+            written |= places
+        else:
+            read |= places
+    for difference in differences:
+        place, _, _ = difference.place.partition(" (database ")
+        is_changed = bool(difference.actual and difference.expected)
+        if not is_changed or place not in written or place in read:
+            return False
     return True
 
 

@@ -149,6 +149,15 @@ def test_a_lost_update_is_a_race_unless_one_call_is_turned_away():
     assert verdicts.judge_race(deposits(0, 2, first="raises Conflict"), *references).outcome == "suspicion"
 
 
+@pytest.mark.parametrize(("read_key", "outcome"), [("count", "wrong-state"), ("queue", "suspicion")])
+def test_a_stale_value_is_a_lost_update_only_if_the_call_reads_its_key(read_key, outcome):
+    requests = [read(f"redis:GET:{read_key}"), write("redis:SET:count")]
+    alone = dataclasses.replace(record([("redis:count (database 3)", {"value": 1})]), second_requests=requests)
+    race = dataclasses.replace(alone, first=Result("returns None"), first_requests=requests)
+    serial = dataclasses.replace(race, state=record([("redis:count (database 3)", {"value": 2})]).state)
+    assert verdicts.judge_race(race, [alone], [serial]).outcome == outcome
+
+
 def test_two_winners_are_a_race_even_if_the_data_is_right():
     won = "returns True"
     lost = "returns False"
