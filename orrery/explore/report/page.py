@@ -48,7 +48,7 @@ class _Chapter(NamedTuple):
     """A part of the page that the index links to."""
 
     title: str
-    count: int
+    size: int
     content: Iterable[_Markup]
 
     @property
@@ -94,7 +94,7 @@ def _render_sections(summary: Summary) -> Iterator[_Markup]:
     yield from (_tag("p", sentence) for sentence in summary.conclusion())
     if summary.shows_values:
         yield _tag("p", DATA_NOTICE)
-    chapters = [chapter for chapter in _list_chapters(summary) if chapter.count]
+    chapters = [chapter for chapter in _list_chapters(summary) if chapter.size]
     yield _tag("nav", *_render_index(chapters, summary.finding_groups))
     for chapter in chapters:
         yield _tag("h2", chapter.title, id=chapter.anchor)
@@ -118,7 +118,7 @@ def _list_chapters(summary: Summary) -> Iterator[_Chapter]:
 
 def _render_index(chapters: Sequence[_Chapter], findings: Sequence[Group]) -> Iterator[_Markup]:
     for chapter in chapters:
-        yield _tag("a", f"{chapter.title} ({chapter.count})", href=f"#{chapter.anchor}")
+        yield _tag("a", f"{chapter.title} ({chapter.size})", href=f"#{chapter.anchor}")
         yield _Markup(" ")
     items = []
     for number, group in enumerate(findings, 1):
