@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from .connection import read_clock
+from .function_names import name_function
 from .patches import find_class, observe_calls, observe_lookups
 
 CHANGES_MAX = 10_000
@@ -193,8 +194,7 @@ def _locate(calls: list[_Call], root: Path) -> tuple[str, str]:
     _, code, line = next(in_project, calls[0])
     _, _, path_in_package = code.co_filename.rpartition("-packages/")
     path = path_in_project(code.co_filename, root) or path_in_package
-    name = getattr(code, "co_qualname", code.co_name)  # Python 3.11 added the qualified name.
-    return name.replace(".<locals>", ""), f"{path}:{line}"
+    return name_function(code), f"{path}:{line}"
 
 
 def _with_nested_code(code: object) -> Iterator[CodeType]:
