@@ -1,4 +1,4 @@
-"""Explores examples/shop with the default options. `make shop-test` installs its packages and runs this file."""
+"""Explores examples/shop with `--races`. `make shop-test` installs its packages and runs this file."""
 
 import json
 import os
@@ -25,6 +25,8 @@ BUGS = {
     ("test_import", "wrong-result", "partial"),
     ("test_order_page", "wrong-result", "stale"),
     ("test_cancellation", "wrong-result", "drop-request"),
+    ("test_invoice", "wrong-state", "crash"),
+    ("test_reservation", "wrong-state", "race"),
 }
 HANG_S = 30
 
@@ -43,33 +45,45 @@ def start(shop, command, **variables):
 
 def explore(shop, arguments="", **variables):
     started_s = time.monotonic()
-    process = start(shop, f"orrery explore --json -- pytest {arguments}", **variables)
+    process = start(shop, f"orrery explore --races --json -- pytest {arguments}", **variables)
     result = json.loads(process.communicate()[0])
     print(f"{result['runs']} reruns and {len(result['findings'])} findings in {time.monotonic() - started_s:.0f} s")
     assert process.returncode == bool(result["findings"])
     assert result["runs"]
     assert not result["unexplored"]
+    assert not result["failing_tests"]
     return result["findings"]
 
 
+def identify(finding):
+    """Returns the finding's test, its outcome, and its fault or interruption."""
+    test = finding["test"].split("::")[1]
+    if finding["interruption"]:
+        return test, finding["outcome"], finding["interruption"]["cause"]
+    fault = finding["rule"].split()[-1].split("=")[0]
+    return test, finding["outcome"], fault
+
+
+def check_replay(shop, finding):
+    process = start(shop, finding["replay"])
+    if finding["outcome"] == "hang":
+        with pytest.raises(subprocess.TimeoutExpired):
+            process.communicate(timeout=HANG_S)
+        process.send_signal(signal.SIGINT)
+        process.communicate()
+        return
+    expected_text = "data is left wrong" if finding["interruption"] else "AssertionError"
+    assert expected_text in process.communicate()[0], finding
+    assert process.returncode == 1
+
+
 @pytest.mark.parametrize("run", range(RUNS))
-def test_all_eight_bugs_are_found(shop, run):
+def test_all_ten_bugs_are_found(shop, run):
     findings = explore(shop)
-    found = {
-        (each["test"].split("::")[1], each["outcome"], each["rule"].split()[-1].split("=")[0]) for each in findings
-    }
-    assert found >= BUGS
+    assert set(map(identify, findings)) >= BUGS
     if not run:
         for finding in findings:
-            process = start(shop, finding["replay"])
-            if finding["outcome"] == "hang":
-                with pytest.raises(subprocess.TimeoutExpired):
-                    process.communicate(timeout=HANG_S)
-                process.send_signal(signal.SIGINT)
-                process.communicate()
-            else:
-                assert "AssertionError" in process.communicate()[0], finding
-                assert process.returncode == 1
+            check_replay(shop, finding)
 
 
 def test_the_fixed_shop_has_no_finding(shop):
