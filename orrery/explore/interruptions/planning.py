@@ -9,7 +9,15 @@ from cluster.pipeline.faults.rule import DELAY, DELAY_S_MAX, KILL_CLIENT, OUTAGE
 from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.request_pattern import RequestPattern
 from orrery.explore.interruptions.experiment import Record, Reference
-from orrery.explore.interruptions.points import Cause, Point, find_points, find_positions, is_lasting_write, is_write
+from orrery.explore.interruptions.points import (
+    Cause,
+    Point,
+    count_writes,
+    find_points,
+    find_positions,
+    is_lasting_write,
+    is_write,
+)
 from orrery.explore.names import without_generated_parts, without_numbers
 from orrery.explore.observation import Caller, CallRecord, Observation
 from orrery.explore.planning import action_of, find_matches, find_requests_in_test_transactions
@@ -58,13 +66,20 @@ class CallTrial(Trial):
 def plan_interruptions(test: str, run: Observation, settings: Settings) -> list[Trial]:
     """Returns a trial for each selected cause and each distinct point of the test's distinct calls."""
     trials: dict[tuple[str, ...], Trial] = {}
-    for record, positions in _select_calls(run):
+    calls = list(_select_calls(run))
+    all_calls = {(record.function, record.number) for record in run.calls}
+    calls_without_writes = all_calls - {(record.function, record.number) for record, _ in calls}
+    for record, positions in calls:
+        # A race for a limit shows only in the last call that is accepted.
+        reaches_limit = (record.function, record.number + 1) in calls_without_writes
         requests = run.requests[positions.start : positions.stop]
-        call = PlannedCall(record, frozenset(map(action_of, filter(is_lasting_write, requests))))
+        call = PlannedCall(record, frozenset(count_writes(requests)))
         for cause in _select_causes(settings):
             for point in _find_distinct_points(run, positions, cause)[:POINTS_PER_CALL_MAX]:
-                trial = _make_trial(test, run, call, cause, point)
-                trials.setdefault((cause, record.function, *_shape_of_point(run, point)), trial)
+                variant = "at a limit" if reaches_limit and cause == "race" else ""
+                key = (cause, record.function, variant, *_shape_of_point(run, point))
+                if key not in trials:
+                    trials[key] = _make_trial(test, run, call, cause, point, variant)
     return list(trials.values())
 
 
@@ -143,14 +158,14 @@ def _locate_point(run: Observation, point: Point) -> _Shape:
     return tuple(shape)
 
 
-def _make_trial(test: str, run: Observation, call: PlannedCall, cause: Cause, point: Point) -> CallTrial:
+def _make_trial(test: str, run: Observation, call: PlannedCall, cause: Cause, point: Point, variant: str) -> CallTrial:
     record = call.record
     entry = run.requests[point.position]
     start = find_positions(run, record).start
     target = _format_target(run.requests[start : point.position + 1], _FAULTS[cause])
     call_name = record.function if record.number == 1 else f"{record.function}#{record.number}"
     previous = "" if point.previous is None else _name_request(run.requests[point.previous])
-    place = " ".join((record.function, *_locate_point(run, point)))
+    place = " ".join((record.function, variant, *_locate_point(run, point)))
     return CallTrial(
         test=test,
         rule=f"{cause} in {call_name} at {target}",

@@ -2,13 +2,14 @@
 
 import re
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from operator import attrgetter
 from typing import Literal, NamedTuple, TypeAlias
 
 from cluster.pipeline.log_entry import LogEntry
 from orrery.explore.observation import CallRecord, Observation
-from orrery.explore.planning import hints_of, is_applied_write, is_significant
+from orrery.explore.planning import action_of, hints_of, is_applied_write, is_significant
 
 Cause: TypeAlias = Literal["crash", "error", "race"]
 
@@ -40,6 +41,15 @@ def is_write(entry: LogEntry) -> bool:
     """Returns whether a request has changed the data, or will change it with the commit of its transaction."""
     is_pending = hints_of(entry).is_in_transaction and entry.access == "write" and is_significant(entry)
     return is_pending or is_lasting_write(entry)
+
+
+def count_writes(requests: Iterable[LogEntry]) -> Counter[tuple[str, str]]:
+    """Counts the applied writes, in a form that is equal across runs. A statement can have a generated table name."""
+    counts = Counter[tuple[str, str]]()
+    for entry in filter(is_lasting_write, requests):
+        action = (entry.protocol, entry.operation) if entry.protocol == "postgres" else action_of(entry)
+        counts[action] += 1
+    return counts
 
 
 def find_points(run: Observation, positions: range, cause: Cause) -> list[Point]:

@@ -4,11 +4,10 @@ import time
 
 from orrery.explore.interruptions.experiment import Experiment, Record, Reference, Setup
 from orrery.explore.interruptions.planning import CRASH, FAULT_NAMES, CallTrial
-from orrery.explore.interruptions.points import is_lasting_write
+from orrery.explore.interruptions.points import count_writes
 from orrery.explore.interruptions.verdicts import Verdict, has_handled_error, judge_race, judge_recovery
 from orrery.explore.job import Job
 from orrery.explore.observation import Caller
-from orrery.explore.planning import action_of
 from orrery.explore.pytest_plugin.connection import DIES
 from orrery.explore.reruns import Baseline, cluster_words, requests_around_fault
 from orrery.explore.results import FINDING_OUTCOMES, Rerun
@@ -139,7 +138,7 @@ class _TrialRunner:
         if record.state is None:
             raise _Unexplorable("is not reached, or ends the process, in some runs without faults")
         if record.first is not None:
-            writes = set(map(action_of, filter(is_lasting_write, record.first_requests)))
+            writes = set(count_writes(record.first_requests))
             if record.first.kind != self._call.record.result or writes != self._call.writes:
                 raise _Unexplorable(_NEEDS_THREAD)
         return record

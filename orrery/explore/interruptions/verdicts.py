@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 from cluster.pipeline.log_entry import LogEntry
 from orrery.explore.interruptions.experiment import Record, Result
-from orrery.explore.interruptions.points import is_lasting_write
+from orrery.explore.interruptions.points import count_writes, is_lasting_write
 from orrery.explore.names import without_generated_parts, without_numbers
-from orrery.explore.planning import action_of, is_significant
+from orrery.explore.planning import is_significant
 from orrery.explore.results import Difference, RunOutcome
 from orrery.explore.state.comparison import Expectation
 from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
@@ -152,8 +152,7 @@ def _sort_results(*results: Result | None, with_values: bool) -> list[Result]:
 
 
 def _count_writes(record: Record) -> Counter[tuple[str, str]]:
-    writes = filter(is_lasting_write, (*record.first_requests, *record.second_requests))
-    return Counter(map(action_of, writes))
+    return count_writes([*record.first_requests, *record.second_requests])
 
 
 def _count_deadlines(record: Record) -> int:

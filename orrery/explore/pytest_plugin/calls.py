@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from .connection import read_clock
+from .function_names import name_function
 from .origins import files_of_test, path_in_project
 from .patches import observe_calls
 
@@ -133,7 +134,7 @@ class CallTracer:
         return caller
 
     def _start(self, frame: FrameType, *, is_task: bool) -> Any:
-        function = _name_function(frame)
+        function = name_function(frame.f_code)
         self._counts[function] += 1
         call = Call(frame, function, self._counts[function], is_task=is_task)
         call.is_concurrent = bool(self._background) or (_is_asynchronous(frame) and _has_unstarted_task())
@@ -206,12 +207,6 @@ class CallRecorder(CallTracer):
         address = _socket.socket.getsockname(connection)
         if isinstance(address, tuple):  # A Unix socket has no port.
             self.sends.append((address[1], read_clock()))
-
-
-def _name_function(frame: FrameType) -> str:
-    code = frame.f_code
-    name = getattr(code, "co_qualname", code.co_name)  # Python 3.11 added the qualified name.
-    return name.replace(".<locals>", "")
 
 
 def _is_asynchronous(frame: FrameType) -> bool:

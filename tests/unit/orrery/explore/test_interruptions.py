@@ -75,6 +75,12 @@ def test_loops_and_equal_calls_are_planned_once():
     assert rules(run, "crash") == ["crash in work at redis:SET#2", "crash in work#3 at redis:DEL#1"]
 
 
+def test_a_race_is_also_planned_in_the_last_call_that_a_limit_accepts():
+    accepted = [read("redis:GET:count"), write("redis:INCR:count")]
+    run = run_of(accepted, accepted, accepted, accepted[:1])
+    assert rules(run, "race") == ["race in work at redis:INCR#1", "race in work#3 at redis:INCR#1"]
+
+
 def test_a_pipeline_and_a_counter_of_ids_are_not_divided():
     writes = [write("redis:INCRBY:next_id"), write("redis:SET:a"), write("redis:SADD:b"), write("redis:DEL:c")]
     run = run_of(writes, send_times={7: [-0.1, 0.9, 2.9]})
