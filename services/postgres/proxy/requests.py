@@ -89,7 +89,7 @@ class PostgresProtocol(FaultSupport):
         return _ERRORS.get(operation.name, (SHUTDOWN,)) if kind == ERROR else ()
 
     def selects(self, request: ClientRequest, pattern: RequestPattern) -> bool:
-        """Also accepts `SCHEMA.TABLE`. The search path is unknown, so a table without a schema can be in any."""
+        """Returns whether a pattern matches, also as `SCHEMA.TABLE`. A table without a schema can be in any."""
         assert isinstance(request, StatementRequest)
         if super().selects(request, pattern):
             return True
