@@ -5,9 +5,11 @@ const report = require("./report.cjs");
 
 const TIMEOUT_MS_DEFAULT = 5000;
 const REMOVED_OPTIONS = [
-  ...["--coverage", "--collectCoverage", "--watch", "--watchAll"],
+  ...["--coverage", "--collectCoverage", "--watch", "--watchAll", "--passWithNoTests"],
   ...["--bail", "-b", "--maxWorkers", "--max-workers", "-w", "--runInBand", "-i"],
 ];
+// The selected test may belong to a later step of the command, which runs only if this one passes.
+const ADDED_OPTIONS = ["--coverage=false", "--bail=0", "--runInBand", "--forceExit", "--passWithNoTests"];
 
 function* testsOf(block, titles) {
   for (const child of block.children) {
@@ -87,7 +89,7 @@ module.exports.adapt = (packageDir) => {
   } catch {
     return; // Jest is older than version 27, and is explored as a whole.
   }
-  const options = [`--testRunner=${__filename}`, "--coverage=false", "--bail=0", "--runInBand", "--forceExit"];
+  const options = [...ADDED_OPTIONS, `--testRunner=${__filename}`];
   if (report.selectedTest) {
     options.push(`--testSequencer=${require.resolve("./sequencer.cjs")}`);
   }

@@ -18,6 +18,7 @@ module.exports = class Reporter {
     vitest.config.bail = 0;
     if (report.selectedTest) {
       vitest.config.sequence.sequencer = Sequencer;
+      vitest.config.passWithNoTests = true; // The test may belong to a later step of the command.
     }
   }
 };
