@@ -26,7 +26,7 @@ class Replay:
     """Adds and removes the rules while a command runs."""
 
     def __init__(self, data_dir: str, rules: Sequence[str], test: str) -> None:
-        """Adds the rules. pytest removes them when it starts, and adds them for each test. Raises OperatorError."""
+        """Adds the rules. With a pytest `test`, they are only validated until it starts. Raises OperatorError."""
         self._data_dir = data_dir
         self._rules = rules
         self._test = test
@@ -39,6 +39,9 @@ class Replay:
         self._kill_at_s = math.inf
         """The time at which the command is killed, if the current pytest process is still running."""
         self._add_rules()
+        test_file, _, _ = test.partition("::")
+        if test_file.endswith(".py"):  # A step before pytest, such as a migration, must get no faults.
+            self._remove_rules()
         self._listener = PluginListener(data_dir)
 
     def environment(self, environment: Mapping[str, str]) -> dict[str, str]:

@@ -1,6 +1,7 @@
 """How `orrery explore` distinguishes requests and their senders, and what a rule without a hit reports."""
 
 import json
+import shlex
 import sys
 
 import pytest
@@ -115,3 +116,12 @@ def test_a_skipped_subtest_and_a_path_argument_exclude_no_test(project):
     program = "import pathlib, pytest, sys; sys.exit(pytest.main([pathlib.Path('test_it.py')]))"
     code, _, errors = project.run("explore", *LOST, "--jobs=1", "--", sys.executable, "-c", program)
     assert (code, "2 reruns of 2 tests" in errors) == (0, True), errors
+
+
+def test_a_step_before_pytest_gets_no_fault_in_the_replay_of_one_test(project):
+    project.write_tests("def test_a(): assert int(call('GET prepared')) == 1")
+    prepare = shlex.join([sys.executable, "-c", "import counter; counter.call('INCR prepared')"])
+    command = ("sh", "-c", f"{prepare} && {shlex.join(PYTEST)}")
+    code, output, errors = project.run("run", "--fault=redis:INCR error", "--test=test_it.py::test_a", "--", *command)
+    assert (code, "1 passed" in output) == (0, True), output + errors
+    assert "no requests got the fault" in errors
