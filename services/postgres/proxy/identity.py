@@ -33,5 +33,5 @@ def _append_value(normalized: list[str]) -> None:
         normalized.pop()
     if normalized[-2:] == [LITERAL, ","]:
         normalized.pop()
-    else:
+    elif normalized[-1:] != [LITERAL]:  # The scanner reads 'it''s' as two strings.
         normalized.append(LITERAL)

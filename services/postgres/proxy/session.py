@@ -108,6 +108,7 @@ class Session:
         self._written: dict[Table, None] = {}
         """The tables that the current transaction has written, as an ordered set."""
         self._write_identities: set[bytes] = set()
+        """The identities of the current transaction's writes, which determine that of its COMMIT."""
         self._has_written = False
         self._is_idempotent = True
         """Whether all writes of the current transaction are idempotent."""

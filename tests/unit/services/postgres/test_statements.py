@@ -145,6 +145,7 @@ def identity(query: str) -> str:
     [
         ("UPDATE a SET n = 1 WHERE id = 'x'", "BEGIN; update a /* retry */ set n=-2.5 where id=$1"),
         ("UPDATE a SET done = true, note = NULL", "UPDATE a SET done = false, note = $$b$$"),
+        ("UPDATE a SET name = 'Ryan'", "UPDATE a SET name = 'O''Brien'"),
         ("DELETE FROM a WHERE id IN (1)", "DELETE FROM a WHERE id IN ($1, $2, $3)"),
         ("INSERT INTO test_17.a VALUES (1, 'x')", "INSERT INTO test_18.a VALUES (1, 'x'), (2, 'y')"),
     ],
