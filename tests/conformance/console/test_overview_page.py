@@ -99,7 +99,7 @@ async def test_no_labels_overlap_in_the_default_profile(blank_tab, variables, pi
     assert await evaluate("new Set([...document.querySelectorAll('#navigation a')].map(a => a.offsetTop)).size") == 1
     await blank_tab.click("#faults button", "Kill")
     await blank_tab.expect_text("dialog[open] h2", "Kill")
-    assert await blank_tab.texts("dialog .problem") == []
+    assert await blank_tab.texts("dialog[open] .problem") == []
 
 
 async def test_the_navigation_does_not_wait_for_a_snapshot(blank_tab, variables):
@@ -143,7 +143,7 @@ async def test_the_small_profile_warns_that_all_services_stop(overview):
         await overview.expect("dialog[open]")
     await overview.click("#faults > button", "Partition")
     await overview.expect_text("dialog[open] h2", "Partition")
-    assert await overview.texts("dialog .problem") == []
+    assert await overview.texts("dialog[open] .problem") == []
 
 
 async def test_stopped_nodes_do_not_count_as_sharing_a_process(blank_tab, variables, picture):
@@ -155,4 +155,4 @@ async def test_stopped_nodes_do_not_count_as_sharing_a_process(blank_tab, variab
     await blank_tab.expect_text("#verdict", "No process is running")
     await blank_tab.click("#faults > button", "Stop")
     await blank_tab.expect_text("dialog[open] h2", "Stop")
-    assert await blank_tab.texts("dialog .problem") == []
+    assert await blank_tab.texts("dialog[open] .problem") == []

@@ -140,7 +140,7 @@ def test_a_browser_shows_a_kill(cluster: Cluster, tmp_path: Path) -> None:
             await page.evaluate("document.querySelector('#faults button.kill').click()")
             assert await page.evaluate("document.querySelector('dialog[open] h2').textContent") == "Kill kv-2?"
             assert states(cluster)["kv-2"] == "running"
-            await page.evaluate("document.querySelector('dialog button.confirm').click()")
+            await page.evaluate("document.querySelector('dialog[open] button.confirm').click()")
             await until(lambda: page.evaluate("document.querySelector('.node.killed')?.ariaLabel === 'kv-2: killed'"))
             typed = "document.getElementById('events').textContent.includes('orrery kill kv-2')"
             await until(lambda: page.evaluate(typed))
