@@ -1,4 +1,7 @@
-"""Groups the findings or warnings that share a cause. A report shows only the first of a group, so doubt separates."""
+"""Groups the findings or warnings that share a cause.
+
+A report shows only the first rerun of a group in full, so reruns that may have different causes stay separate.
+"""
 
 import re
 from collections.abc import Iterable

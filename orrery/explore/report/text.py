@@ -97,8 +97,8 @@ def _format_suspicions(suspicions: Sequence[Rerun]) -> Iterator[str]:
 
 
 def describe_doubt(rerun: Rerun) -> str:
-    """Returns the reason that a suspicion is no finding, as a sentence, or an empty string."""
-    return f"It is no finding, because {rerun.doubt}." if rerun.doubt else ""
+    """Returns the reason that a suspicion is not a finding, as a sentence, or an empty string."""
+    return f"It is not a finding, because {rerun.doubt}." if rerun.doubt else ""
 
 
 def _format_requests(rerun: Rerun) -> Iterator[str]:

@@ -32,6 +32,7 @@ _CONDITIONAL_WRITES = frozenset({"expire", "expireat", "getex", "msetex", "pexpi
 """The commands that set no TTL if they reply with nil or 0."""
 _CURSOR_DIGITS_MAX = 20
 _XREAD_OPTION_WORDS_MAX = 12
+"""The number of words at the start of XREAD and XREADGROUP that are searched for BLOCK."""
 
 
 def prepare_request(request: RedisRequest, session: Session, argv: Argv) -> None:

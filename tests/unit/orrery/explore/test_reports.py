@@ -355,7 +355,7 @@ def test_a_suspicion_is_listed_without_effect_on_the_exit_code(capsys):
     assert output.err.splitlines()[1:4] == [
         f"  test_credit with '{RULE}'",
         "    KeyError: 'a'",
-        "    It is no finding, because no assertion failed.",
+        "    It is not a finding, because no assertion failed.",
     ]
     document = json.loads(output.out)
     assert (document["findings"], document["complete"]) == ([], True)
