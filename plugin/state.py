@@ -21,7 +21,7 @@ T = TypeVar("T")
 ENTRIES_MAX = 20_000
 """The number of one service's entries above which it is not compared."""
 PLACE_ENTRIES_MAX = 5000
-"""The same for one table, so that a large table of seed data does not exclude the others."""
+"""The limit for one table, queue or key. A large table of seed data thus does not exclude the others."""
 VALUE_BYTES_MAX = 1 << 20
 """The size above which only a value's digest is compared."""
 

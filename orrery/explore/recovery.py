@@ -196,7 +196,8 @@ class _Experiment:
             if attempt.run.status != "passed":
                 raise _NoOracle("it does not always pass without a kill")
             if attempt.failure is not None:
-                raise _NoOracle(f"even without a kill, {attempt.failure.message}")
+                summary, _, _ = attempt.failure.message.partition(":")  # The details can quote the test's data.
+                raise _NoOracle(f"even without a kill, {summary}")
             if attempt.state is not None:
                 self._oracle.references.setdefault(recovers, []).append(attempt.state)
                 deadlines = count_deadlines(attempt.state, attempt.run.ended)

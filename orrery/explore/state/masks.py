@@ -16,7 +16,7 @@ _MEASUREMENT_NAME = re.compile(r"(?i)(?:^|[._])(?:duration|elapsed|latency|took|
 _ATTEMPTS = "attempts?|retry|retries|retried|tries|deliveries|stalled|ats|atm|stc"
 """The counters that a correct recovery increments. The abbreviations are BullMQ's."""
 _ATTEMPTS_NAME = re.compile(rf"(?i)(?:^|\.)(?:{_ATTEMPTS})(?:_?(?:count|counter|made|started))?$")
-_HISTORY_NAME = re.compile(r"(?i)[\W_](?:events|logs?|history|audit)(?: \(database [^)]{1,63}\))?$")
+_HISTORY_NAME = re.compile(r"(?i)[\W_](?:events|logs?|history|audit)$")
 _ID_NAME = re.compile(r"(?:^|[._])(?:id|pk|member|element|key|[0-9]{1,9})$|[a-z](?:Id|ID)$")
 _INTEGER = re.compile(r"(?<![^\W_])[0-9]++(?![^\W_])")
 _NUMBER = re.compile(r"-?[0-9]++(?:\.[0-9]++)?")
@@ -45,7 +45,8 @@ def mask_fields(fields: Sequence[Field], *, masks_ids: bool) -> list[Field]:
 
 def is_history(place: str) -> bool:
     """Returns whether a place is named like a log, to which a correct recovery adds entries."""
-    return _HISTORY_NAME.search(place) is not None
+    name, _, _ = place.partition(" (database ")
+    return _HISTORY_NAME.search(name) is not None
 
 
 class NameMasks:
