@@ -167,6 +167,8 @@ class Agenda:
 
     def _skip(self, target: Target, reason: str) -> None:
         self._exploration.skipped_tests[target.name] = reason
+        # The tests that are planned later take over this test's unlimited waits.
+        self._waiting_tests = {key: test for key, test in self._waiting_tests.items() if test != target.name}
         if reason in (FAILS, HANGS):
             self._exploration.failing_tests.append(target.name)
         elif reason in _OBSTACLES:

@@ -12,6 +12,7 @@ from cluster.pipeline.faults.rule import DELAY_KINDS, OUTAGE, SILENCE, Rule
 from orrery.explore.command_output import reports_failed_assertion
 from orrery.explore.error_matching import is_caused_by_fault, mentions_error_of, mentions_fault
 from orrery.explore.evidence import Evidence, accumulates, find_faulted_position
+from orrery.explore.interruptions.points import find_positions
 from orrery.explore.observation import Failure, Observation
 from orrery.explore.planning import (
     DELAY_S_MAX,
@@ -190,10 +191,15 @@ def _may_be_repeated_later(evidence: Evidence) -> bool:
 
 def _has_worker(baseline: Observation) -> bool:
     """Returns whether the application polls or blocks for work, so that the test has to wait for it."""
-    polls = Counter[tuple[str, ...]]()
+    # Equal requests in separate calls are the test's own steps, so each call has its own count.
+    call_by_position: dict[int, int] = {}
+    for index, call in enumerate(baseline.calls):
+        for position in find_positions(baseline, call):
+            call_by_position[position] = index
+    polls = Counter[tuple[int | str | None, ...]]()
     for position, entry in enumerate(baseline.requests):
         if hints_of(entry).block_s is not None:
             return True
         if hints_of(entry).worthwhile_kinds and position not in baseline.own_requests:
-            polls[*action_of(entry), *entry.resources] += 1
+            polls[call_by_position.get(position), *action_of(entry), *entry.resources] += 1
     return max(polls.values(), default=0) >= POLLS_MIN

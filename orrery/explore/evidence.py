@@ -21,6 +21,8 @@ from orrery.explore.planning import (
 )
 
 CLOCK_MARGIN_S = 0.05
+BACKOFF_FACTOR_MAX = 3
+"""The largest factor by which a further attempt extends the time since a client's first attempt."""
 
 
 def find_faulted_position(rule: Rule, baseline: Observation) -> int | None:
@@ -96,8 +98,10 @@ class Evidence:
         """Whether the client had not given up under `silence` or `outage` when the run ended."""
         if self.rule.kind == SILENCE:
             return not self.was_retried
-        halfway = (self.faulted.time + self.run.ended) / 2
-        return any(entry.fault and entry.time > halfway for entry in self._later)
+        last_attempt = next(entry for entry in reversed(self.run.requests) if entry.fault)
+        retried_s = last_attempt.time - self.faulted.time
+        observed_s = self.run.ended - self.faulted.time
+        return retried_s * BACKOFF_FACTOR_MAX > observed_s
 
     @property
     def has_race(self) -> bool:

@@ -29,6 +29,8 @@ SILENCE_FACTOR = 2.5
 
 _PROTOCOLS_WITH_SHORT_TIMEOUTS = frozenset({"postgres", "redis"})
 """The protocols whose clients by default either give up within seconds, or never."""
+_POPS = frozenset({"BLPOP", "BRPOP", "BLMPOP", "BZPOPMIN", "BZPOPMAX", "BZMPOP"})
+"""The blocking reads that delete their element. After BLMOVE or XREADGROUP, the application can still reclaim it."""
 
 
 class Runner(Protocol):
@@ -102,7 +104,7 @@ def _loses_awaited_element(baseline: Baseline, rule: Rule) -> bool:
     if position is None or rule.kind != DROP_RESPONSE:
         return False
     entry = baseline.run.requests[position]
-    return hints_of(entry).block_s == 0 and accumulates(entry)
+    return entry.operation in _POPS and hints_of(entry).block_s == 0 and accumulates(entry)
 
 
 def _run_with_skipped_delay(

@@ -134,10 +134,13 @@ def test_a_suspicion_is_not_confirmed_and_names_the_caller():
     assert rerun.requests
 
 
-@pytest.mark.parametrize(("block_s", "limits_s"), [(None, [30, 30, 7.5]), (0, [7.5])])
-def test_a_known_hang_gets_a_shorter_limit(block_s, limits_s):
-    baseline = passing(request("redis:BLPOP:a", is_idempotent=False, block_s=block_s))
-    lost = request("redis:BLPOP:a", is_idempotent=False, fault="drop-response")
+@pytest.mark.parametrize(
+    ("name", "block_s", "limits_s"),
+    [("redis:BLPOP:a", None, [30, 30, 7.5]), ("redis:BLPOP:a", 0, [7.5]), ("redis:BLMOVE:a", 0, [30, 30, 7.5])],
+)
+def test_a_known_hang_gets_a_shorter_limit(name, block_s, limits_s):
+    baseline = passing(request(name, is_idempotent=False, block_s=block_s))
+    lost = request(name, is_idempotent=False, fault="drop-response")
     hang = failing(lost, errors=[], status="hang")
     runner = ScriptedRunner(hang, baseline, hang)
     assert rerun_of(runner, baseline).outcome == "hang"
@@ -176,6 +179,16 @@ def test_only_the_first_test_waits_out_a_silence():
         agenda.add_test(Target(name, ()), run)
     assert take_rules(agenda, run) == [("a", "redis:INCR:a#1 silence")]
     assert not exploration.incomplete_tests
+
+
+def test_another_test_takes_over_the_silence_of_a_test_that_fails_alone():
+    run = passing(request("redis:INCR:a", ("drop-response", "silence")))
+    agenda = Agenda(Exploration(command=[]), SETTINGS)
+    for name in "ab":
+        agenda.add_test(Target(name, ()), run)
+    task = agenda.take()
+    agenda.add_baseline(task, Baseline(task.target, FAILS, forks=True))
+    assert take_rules(agenda, run) == [("b", "redis:INCR:a#1 drop-response"), ("b", "redis:INCR:a#1 silence")]
 
 
 def test_only_plans_one_rule():

@@ -4,7 +4,7 @@ from cluster.pipeline.faults.rule import Rule
 from orrery.explore import classification
 from orrery.explore.classification import classify
 from orrery.explore.command_output import failure_of_command, failure_of_hang
-from orrery.explore.observation import Observation
+from orrery.explore.observation import CallRecord, Observation
 from tests.unit.orrery.explore.observations import error, failing, passing, request
 
 KINDS = ("drop-response", "error", "delay", "stale", "partial", "silence", "outage")
@@ -249,6 +249,16 @@ def test_a_pause_before_a_harmless_retry_can_upset_a_tests_timing(pause_s, earli
     assert verdict("drop-response", run, passing(*earlier, write())).outcome == outcome
 
 
+@pytest.mark.parametrize(
+    ("spans", "outcome"), [([(0, 1), (1, 2), (2, 3)], "wrong-result"), ([(0, 3)], "suspicion"), ([], "suspicion")]
+)
+def test_equal_requests_in_separate_calls_are_not_the_polls_of_a_worker(spans, outcome):
+    calls = [CallRecord("deposit", number, *span, "returns None") for number, span in enumerate(spans, 1)]
+    baseline = passing(write(time=0.5), write(time=1.5), write(time=2.5), calls=calls)
+    run = failing(write(fault="error", is_applied=False), write(), write(), errors=[ASSERTION])
+    assert verdict("error", run, baseline).outcome == outcome
+
+
 def test_a_delay_that_exceeds_the_tests_own_limit_shows_a_missing_timeout():
     run = failing(write(fault="delay=2s"), errors=[ASSERTION], source="assert elapsed < 1", ended=2.1)
     assert verdict("delay=2s", run).outcome == "wrong-result"
@@ -275,6 +285,7 @@ def test_an_outage_is_an_unlimited_wait_only_while_the_client_retries():
     limited = passing(write(), limits_duration=True)
     assert verdict("outage", hanging(*attempts(0, 29)), limited).outcome == "hang"
     assert verdict("outage", hanging(*attempts(0, 29))).outcome == "tolerated"
+    assert verdict("outage", hanging(*attempts(0, 1, 3, 7, 15))).outcome == "tolerated"
     assert verdict("outage", hanging(*attempts(0, 29)), passing(*POLLS, write())).outcome == "surfaced"
     assert not verdict("outage", hanging(*attempts(0, 1))).waits_without_limit
     assert verdict("outage", failing(*attempts(0, 1), errors=[ASSERTION])).outcome == "wrong-result"
