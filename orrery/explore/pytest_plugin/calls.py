@@ -32,8 +32,11 @@ CALLS_MAX = 20_000
 VALUE_CHARACTERS_MAX = 200
 
 _STANDARD_LIBRARY = os.__file__.rpartition("/")[0] + "/"
-_FRAMEWORK_MODULE = re.compile(
-    rf"(?:_?pytest\w*|pluggy|anyio|asgiref|mock|hypothesis|freezegun|factory|model_bakery|django\.test|orrery|{__package__})\b"
+_FRAMEWORK_PACKAGES = frozenset(
+    {
+        *("_pytest", "pluggy", "mock", "hypothesis", "freezegun", "factory", "model_bakery"),
+        *("anyio", "asgiref", "uvloop", "orrery", __package__),
+    }
 )
 _TEST_PATH = re.compile(r"(?:^|/)(?:tests?/|conftest\.py$|test_\w*\.py$)|_test\.py$")
 _ASYNCHRONOUS_FLAGS = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
@@ -173,7 +176,9 @@ class CallTracer:
         if project_path:
             return _Role.APPLICATION
         is_standard = path.startswith(("<", _STANDARD_LIBRARY)) and "-packages/" not in path
-        return _Role.FRAMEWORK if is_standard or _FRAMEWORK_MODULE.match(module) else _Role.APPLICATION
+        package, _, _ = module.partition(".")
+        is_framework = package in _FRAMEWORK_PACKAGES or module.startswith(("pytest", "django.test."))
+        return _Role.FRAMEWORK if is_standard or is_framework else _Role.APPLICATION
 
 
 class CallRecorder(CallTracer):
