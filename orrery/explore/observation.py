@@ -43,7 +43,7 @@ class CallRecord(msgspec.Struct, array_like=True):
     """The position among the test's calls of the same function, from 1."""
     start_s: float
     end_s: float
-    """Like `start_s`, a Unix time."""
+    """The Unix time of its return. `start_s` is a Unix time too."""
     result: str
     """A phrase such as `returns None` or `raises KeyError`."""
     location: str = ""

@@ -82,6 +82,11 @@ class Record:
     problem: str = ""
     """The reason that the experiment is impossible, as a phrase about the call."""
 
+    @property
+    def entry_count(self) -> int:
+        """The number of rows, keys and messages in `state`."""
+        return 0 if self.state is None else _count_entries(self.state)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Setup:
@@ -195,7 +200,7 @@ class Experiment(CallObserver):
         else:
             record.state = self._cluster.read_state()
         if self._earlier_state is not None:
-            record.added_entries = _count_entries(record.state) - _count_entries(self._earlier_state)
+            record.added_entries = record.entry_count - _count_entries(self._earlier_state)
 
 
 def _count_entries(state: State) -> int:

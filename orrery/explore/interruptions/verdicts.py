@@ -10,7 +10,7 @@ from orrery.explore.interruptions.points import count_writes, is_lasting_write
 from orrery.explore.names import without_generated_parts, without_numbers
 from orrery.explore.planning import is_significant
 from orrery.explore.results import Difference, RunOutcome
-from orrery.explore.state.comparison import Expectation
+from orrery.explore.state.comparison import Expectation, is_leftover
 from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
 from orrery.explore.state.masks import mask_text
 
@@ -19,7 +19,7 @@ NOTICED_INTERRUPTION = "the repeat has noticed the interruption, and may record 
 NOTICED_RACE = "one call has noticed the other, and may record that on purpose"
 OVERWRITTEN_VALUE = "the call only overwrites the differing keys, as it would a status or statistics"
 REPEATED_CHANGE = "both calls have made the same change, and neither has obtained anything"
-ORPHANED_OBJECTS = "the only difference is an unused object"
+ABANDONED_ENTRIES = "the repeat has done all of the work, and only entries of the first attempt remain"
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,8 +45,8 @@ def judge_recovery(record: Record, once: Sequence[Record], twice: Sequence[Recor
         doubt = PENDING_DEADLINE
     elif _has_noticed_interruption(record, once, twice):
         doubt = NOTICED_INTERRUPTION
-    elif all(each.place.startswith("s3:") and not each.expected for each in differences):
-        doubt = ORPHANED_OBJECTS
+    elif _has_only_abandoned_entries(record, differences, once, twice):
+        doubt = ABANDONED_ENTRIES
     return Verdict("suspicion" if doubt else "wrong-state", differences, doubt=doubt)
 
 
@@ -169,8 +169,18 @@ def _has_noticed_interruption(record: Record, once: Sequence[Record], twice: Seq
     return not _name_writes(record.second_requests) <= usual
 
 
+def _has_only_abandoned_entries(
+    record: Record, differences: Sequence[Difference], once: Sequence[Record], twice: Sequence[Record]
+) -> bool:
+    """Returns whether a call that creates something each time has only left a partial copy, or an unused object."""
+    if all(difference.place.startswith("s3:") for difference in differences):
+        return record.entry_count > once[0].entry_count
+    creates_entries = twice[0].entry_count > once[0].entry_count
+    return creates_entries and all(map(is_leftover, differences))
+
+
 def _name_writes(requests: Sequence[LogEntry]) -> set[tuple[str, ...]]:
-    names = set()
+    names: set[tuple[str, ...]] = set()
     for entry in filter(is_lasting_write, requests):
         for resource in entry.resources:
             names.add((entry.protocol, without_numbers(without_generated_parts(resource))))

@@ -130,12 +130,18 @@ HANDLED = [write("redis:SET:a", fault="outage", is_applied=False), write("redis:
         (record([task(status="FAILED")], requests=HANDLED), "suspicion", verdicts.HANDLED_ERROR),
         (NOTICED, "suspicion", verdicts.NOTICED_INTERRUPTION),
         (record([], requests=HANDLED), "wrong-state", ""),
-        (record([DONE, ("s3:files", {"key": "a"})]), "suspicion", verdicts.ORPHANED_OBJECTS),
+        (record([DONE, ("s3:files", {"key": "a"})]), "suspicion", verdicts.ABANDONED_ENTRIES),
+        (record([DONE, ("redis:draft", {"value": "a"})]), "suspicion", verdicts.ABANDONED_ENTRIES),
     ],
 )
 def test_a_recovery_must_leave_the_data_of_one_call_or_of_two(interrupted, outcome, doubt):
     verdict = verdicts.judge_recovery(interrupted, [record([DONE])], [record([DONE, DONE])])
     assert (verdict.outcome, verdict.doubt) == (outcome, doubt)
+
+
+def test_a_leftover_of_a_call_that_creates_nothing_is_a_finding():
+    lock = record([("redis:lock", {"value": "held"})])
+    assert verdicts.judge_recovery(lock, [record([])], [record([])]).outcome == "wrong-state"
 
 
 def deposits(balance, count, **results):
