@@ -21,7 +21,7 @@ from tests.recall.bugs import Bug, load_bugs
 from tests.recall.installation import ROOT, Installation, NotRunError, install
 
 GOAL = 12
-EXPLORE_OPTIONS = ("--json", "--jobs=1", "--budget=5m", "--hang-after=15s")
+EXPLORE_OPTIONS = ("--json", "--jobs=1", "--hang-after=15s")
 START_LOOPBACK = ("sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 
 
