@@ -21,6 +21,8 @@ OVERWRITTEN_VALUE = "the call only overwrites the differing keys, as it would a 
 REPEATED_CHANGE = "both calls have made the same change, and neither has obtained anything"
 ABANDONED_ENTRIES = "the repeat has done all of the work, and only entries of the first attempt remain"
 
+_OVERWRITING_COMMANDS = frozenset({"SET", "SETEX", "PSETEX", "MSET", "HSET", "HMSET"})
+
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
@@ -118,19 +120,22 @@ def _obtains_something(result: Result, alone: Record) -> bool:
 
 
 def _are_overwritten_values(differences: Sequence[Difference], alone: Record) -> bool:
-    """Returns whether the differences are values of Redis keys that the call writes but never reads."""
-    written = set()
-    read = set()
+    """Returns whether the differences are values of Redis keys that the call only overwrites.
+
+    Any other command, such as INCRBY, RPUSH or a script, can depend on the earlier value, as a read does.
+    """
+    overwritten = set()
+    used = set()
     for entry in filter(is_significant, alone.second_requests):
         places = {f"redis:{mask_text(key, masks_ids=False)}" for key in entry.resources}
-        if is_lasting_write(entry):
-            written |= places
+        if entry.operation in _OVERWRITING_COMMANDS:
+            overwritten |= places
         else:
-            read |= places
+            used |= places
     for difference in differences:
         place, _, _ = difference.place.partition(" (database ")
         is_changed = bool(difference.actual and difference.expected)
-        if not is_changed or place not in written or place in read:
+        if not is_changed or place not in overwritten or place in used:
             return False
     return True
 

@@ -161,9 +161,17 @@ def test_a_lost_update_is_a_race_unless_one_call_is_turned_away():
     assert verdicts.judge_race(deposits(0, 2, first="raises Conflict"), *references).outcome == "suspicion"
 
 
-@pytest.mark.parametrize(("read_key", "outcome"), [("count", "wrong-state"), ("queue", "suspicion")])
-def test_a_stale_value_is_a_lost_update_only_if_the_call_reads_its_key(read_key, outcome):
-    requests = [read(f"redis:GET:{read_key}"), write("redis:SET:count")]
+@pytest.mark.parametrize(
+    ("read_key", "command", "outcome"),
+    [
+        ("queue", "PSETEX", "suspicion"),
+        ("count", "SET", "wrong-state"),
+        ("paid", "INCRBY", "wrong-state"),
+        ("paid", "EVALSHA", "wrong-state"),
+    ],
+)
+def test_a_wrong_value_is_a_suspicion_if_the_call_only_overwrites_its_key(read_key, command, outcome):
+    requests = [read(f"redis:GET:{read_key}"), write(f"redis:{command}:count")]
     alone = dataclasses.replace(record([("redis:count (database 3)", {"value": 1})]), second_requests=requests)
     race = dataclasses.replace(alone, first=Result("returns None"), first_requests=requests)
     serial = dataclasses.replace(race, state=record([("redis:count (database 3)", {"value": 2})]).state)
