@@ -93,6 +93,8 @@ class Agenda:
             self._exploration.command_problem = run.failure.message
         elif run.status != "passed":
             self._skip(target, _SKIP_REASONS[run.status])
+        elif run.has_unknown_calls and run.requests:
+            self._unplanned.append(BaselineTask(target, run))
         elif trials := self._plan(target, run, None):
             self._surveyed[target.name] = BaselineTask(target, run)
             self._schedule.add(trials, is_provisional=True)

@@ -58,7 +58,8 @@ class _Trace(msgspec.Struct):
     """The records of a baseline in the event `body-end`. Their times are values of `read_clock`."""
 
     origins: list[Origin] = []
-    calls: list[CallRecord] = []
+    calls: list[CallRecord] | None = []
+    """None if another trace function has prevented their recording."""
     sends: list[tuple[int, float]] = []
 
 
@@ -253,10 +254,11 @@ class PytestProcess:
         has_real_clock = all(abs(run.ended - origin.time) < CLOCK_DIFFERENCE_S_MAX for origin in origins)
         if has_real_clock:
             attribute_requests(run, origins)
-        for call in trace.calls:
+        run.has_unknown_calls = trace.calls is None
+        run.calls = trace.calls or []
+        for call in run.calls:
             call.start_s += offset_s
             call.end_s += offset_s
-        run.calls = trace.calls
         for port, sent_s in trace.sends:
             run.send_times.setdefault(port, []).append(sent_s + offset_s)
 

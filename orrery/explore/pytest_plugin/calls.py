@@ -7,11 +7,11 @@ generator is a call of its own, so the entry and the exit of a `with` block are 
 from __future__ import annotations
 
 import _socket
-import asyncio
 import inspect
 import os
 import re
 import sys
+from asyncio import all_tasks, current_task  # A test may replace these names in their module.
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -29,6 +29,7 @@ from .origins import files_of_test, path_in_project
 from .patches import observe_calls
 
 CALLS_MAX = 20_000
+"""The number of recorded calls at which tracing ends, so that a long loop runs at its usual speed."""
 VALUE_CHARACTERS_MAX = 200
 
 _STANDARD_LIBRARY = os.__file__.rpartition("/")[0] + "/"
@@ -200,13 +201,15 @@ class CallRecorder(CallTracer):
             yield
 
     def on_end(self, call: Call, result: Result) -> None:
-        if call.is_concurrent or len(self.calls) >= CALLS_MAX:
+        if call.is_concurrent:
             return
         code = call.frame.f_code
         _, _, path_in_package = code.co_filename.rpartition("-packages/")
         path = path_in_project(code.co_filename, self._root) or path_in_package
         location = f"{path}:{code.co_firstlineno}"
         self.calls.append((call.function, call.number, call.start_s, read_clock(), result.kind, location))
+        if len(self.calls) == CALLS_MAX:
+            sys.settrace(None)
 
     def _record_send(self, connection: socket, *_: object, **__: object) -> None:
         address = _socket.socket.getsockname(connection)
@@ -248,7 +251,7 @@ def _is_awaiting(frame: FrameType, value: object) -> bool:
 def _has_unstarted_task() -> bool:
     """Returns whether another task is about to start, as the further arguments of `asyncio.gather` are."""
     with suppress(RuntimeError, AttributeError):  # There is no running loop, or a task's coroutine is not native.
-        others = asyncio.all_tasks() - {asyncio.current_task()}
+        others = all_tasks() - {current_task()}
         coroutines: list[Any] = [task.get_coro() for task in others]
         return any(inspect.getcoroutinestate(each) == inspect.CORO_CREATED for each in coroutines)
     return False

@@ -38,6 +38,8 @@ class _Session:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._records_origins = False
+        self._keeps_tracer = False
+        """Whether the tests run under another trace function that must stay in place, such as that of coverage.py."""
 
     @pytest.hookimpl(optionalhook=True, tryfirst=True)
     def pytest_timeout_set_timer(self) -> bool:
@@ -86,7 +88,7 @@ class _Session:
         pid = getpid()
         with ExitStack() as stack:
             origins = stack.enter_context(record_origins(item)) if self._records_origins else []
-            if self._records_origins:
+            if self._records_origins and not self._keeps_tracer:
                 stack.enter_context(recorder.recording())
             elif instruction:
                 stack.enter_context(Experiment(item, self._connection, instruction).tracing())
@@ -95,7 +97,8 @@ class _Session:
             finally:
                 if getpid() != pid:  # A fork of the test has called `sys.exit`.
                     os._exit(0)
-                self._connection.call("body-end", origins=origins, calls=recorder.calls, sends=recorder.sends)
+                calls = None if self._keeps_tracer else recorder.calls
+                self._connection.call("body-end", origins=origins, calls=calls, sends=recorder.sends)
 
 
 class Replaying(_Session):
@@ -190,6 +193,8 @@ class Exploring(_Session):
         while instruction:
             chosen = [items[name] for name in instruction["tests"]]
             self._records_origins = instruction["records_origins"]
+            # A later step of the command may check the coverage of the whole suite.
+            self._keeps_tracer = instruction["is_whole_suite"] and sys.gettrace() is not None
             if not instruction["forks"]:
                 self._run_tests(chosen)
                 break

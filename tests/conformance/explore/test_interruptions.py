@@ -1,6 +1,7 @@
 """The crashes, errors and races of the calls of pytest tests, in a real cluster."""
 
 import json
+import sys
 
 import pytest
 
@@ -48,6 +49,15 @@ def test_two_winners_are_found_and_a_lock_is_accepted(project):
     report = explore(project, "--faults race", "redis_cases.py", "-k", "claim or deposit")
     assert rules_of(report["findings"]) == {"race in claim_after_check at redis:SET#1"}
     assert (report["suspicions"], report["complete"]) == ([], True)
+
+
+def test_a_coverage_check_passes_and_its_tests_are_interrupted(project):
+    project.copy("calls")
+    command = [sys.executable, "measure_coverage.py", "redis_cases.py::Locks"]
+    _, output, errors = project.run("explore", "--json", "--jobs=1", "--faults=crash", "--", *command)
+    report = json.loads(output)
+    assert rules_of(report["findings"]) == {"crash in lock_in_two_steps at redis:EXPIRE#1"}, errors
+    assert report["complete"], errors
 
 
 def test_a_twin_gets_a_copy_of_an_open_postgresql_session(project):

@@ -1,13 +1,15 @@
 """Tests which calls the plugin attributes to a test, and how it describes their results."""
 
 import asyncio
+import sys
 import unittest
 from contextlib import contextmanager
 from types import ModuleType
+from unittest import mock
 
 import pytest
 
-from orrery.explore.pytest_plugin.calls import CallRecorder
+from orrery.explore.pytest_plugin.calls import CALLS_MAX, CallRecorder
 
 SOURCE = """
 import asyncio
@@ -116,3 +118,22 @@ def test_concurrent_calls_are_omitted(record):
     with record() as calls:
         asyncio.run(scenario())
     assert calls == [("recover", 1, "returns None")]
+
+
+def test_the_tracer_does_not_call_a_mock_of_asyncio(record):
+    async def scenario():
+        with mock.patch("asyncio.all_tasks", return_value=[]) as all_tasks:
+            await app.pause()
+        all_tasks.assert_not_called()
+
+    with record() as calls:
+        asyncio.run(scenario())
+    assert calls == [("pause", 1, "returns an empty list")]
+
+
+def test_tracing_ends_in_a_long_loop(record):
+    with record():
+        for _ in range(CALLS_MAX):
+            app.inner()
+        tracer = sys.gettrace()
+    assert tracer is None
