@@ -18,7 +18,7 @@ from orrery.explore.observation import Observation
 from orrery.explore.reruns import Baseline, cluster_words, requests_around_fault
 from orrery.explore.results import FINDING_OUTCOMES, Difference, Rerun, RunOutcome
 from orrery.explore.settings import Settings
-from orrery.explore.state.comparison import Expectation, is_leftover
+from orrery.explore.state.comparison import LONGER_LOG, Expectation, find_log_additions, is_leftover
 from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
 from orrery.explore.state.reading import State
 from orrery.explore.trial import Trial
@@ -220,7 +220,11 @@ class _Experiment:
                 doubt = PENDING_DEADLINE
             return _Verdict("suspicion" if doubt else "wrong-state", differences=closest, doubt=doubt)
         gaps = [gap for expectation in expectations for gap in expectation.gaps(attempt.state)]
-        return _Verdict("tolerated", gaps=gaps)
+        if gaps:
+            return _Verdict("tolerated", gaps=gaps)
+        if additions := find_log_additions(expectations, attempt.state):
+            return _Verdict("suspicion", differences=additions, doubt=LONGER_LOG)
+        return _Verdict("tolerated")
 
     def _attempt(self, rule: str, *, recovers: bool = True) -> _Attempt:
         run = self._run_test(rule)

@@ -14,11 +14,12 @@ from typing import TypeAlias
 from orrery.explore.results import Difference
 from orrery.explore.state.differences import Entry, describe_differences
 from orrery.explore.state.fields import MASK, Field, split_fields
-from orrery.explore.state.masks import NameMasks, is_history, mask_fields, mask_text
+from orrery.explore.state.masks import NameMasks, is_log, mask_fields, mask_text
 from orrery.explore.state.reading import State
 from plugin.state import ServiceState
 
 DIFFERENCES_MAX = 10
+LONGER_LOG = "the additional entries are in a log, which may record each attempt on purpose"
 
 _Places: TypeAlias = Mapping[str, Sequence[Sequence[Field]]]
 """The entries of each place."""
@@ -35,8 +36,11 @@ class Expectation:
         """Returns the expectation of equal runs. With only one, it masks only what looks generated."""
         return Expectation(tuple(states))
 
-    def differences(self, state: State) -> list[Difference]:
-        """Returns the first differences, in which masked parts are `*`. An empty list is conclusive without `gaps`."""
+    def differences(self, state: State, *, allows_longer_logs: bool = True) -> list[Difference]:
+        """Returns the first differences, in which masked parts are `*`.
+
+        If there are none, the caller must also check `gaps` and `find_log_additions`.
+        """
         states = [*self._runs, state]
         # An ID that one service has skipped can be stored in any other.
         masks_ids = any(_sequence_values(each) != _sequence_values(state) for each in self._runs)
@@ -44,13 +48,23 @@ class Expectation:
         for name in sorted(state.services):
             if all(name in each.services for each in states):
                 runs = [run.services[name] for run in self._runs]
-                differences += _compare_service(runs, state.services[name], masks_ids=masks_ids)
+                actual = state.services[name]
+                differences += _compare_service(
+                    runs, actual, masks_ids=masks_ids, allows_longer_logs=allows_longer_logs
+                )
         differences.sort(key=is_leftover)
         return differences[:DIFFERENCES_MAX]
 
     def gaps(self, state: State) -> list[str]:
         """Returns a sentence for each service or place that `differences` omits, because it could not be read."""
         return sorted({gap for each in (*self._runs, state) for gap in each.gaps})
+
+
+def find_log_additions(expectations: Sequence[Expectation], state: State) -> list[Difference]:
+    """Returns the additional entries in the logs of a state that otherwise meets one of the expectations."""
+    met = [expectation for expectation in expectations if not expectation.differences(state)]
+    additions = [expectation.differences(state, allows_longer_logs=False) for expectation in met]
+    return min(additions, key=len)
 
 
 def is_leftover(difference: Difference) -> bool:
@@ -63,7 +77,9 @@ def _sequence_values(state: State) -> list[int]:
     return sorted(value for service in state.services.values() for value in service.sequences.values())
 
 
-def _compare_service(runs: Sequence[ServiceState], state: ServiceState, *, masks_ids: bool) -> list[Difference]:
+def _compare_service(
+    runs: Sequence[ServiceState], state: ServiceState, *, masks_ids: bool, allows_longer_logs: bool
+) -> list[Difference]:
     services = [*runs, state]
     masked = [_mask_entries(service, masks_ids=masks_ids) for service in services]
     names = NameMasks([places.keys() for places in masked[:-1]])
@@ -76,7 +92,9 @@ def _compare_service(runs: Sequence[ServiceState], state: ServiceState, *, masks
         if any(other != correct for other in others):
             continue
         entries = masks.apply(actual.get(place, ()))
-        if is_history(place) and entries >= correct:
+        has_new_entries = any(entry not in correct for entry in entries)
+        is_longer_log = entries >= correct and is_log(place, has_new_entries=has_new_entries)
+        if is_longer_log and allows_longer_logs:
             continue
         differences += describe_differences(place, entries, correct, DIFFERENCES_MAX)
     return differences

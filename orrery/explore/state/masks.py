@@ -13,10 +13,11 @@ _UNIX_TIME = r"(?:1[5-9]|2[01])[0-9]{8}(?:[0-9]{3}){0,3}(?:\.[0-9]{1,12})?"
 _HEXADECIMAL = r"(?=[0-9]{0,255}[a-f])[0-9a-f]{16,256}|0x[0-9a-f]{6,16}"
 _GENERATED = re.compile(rf"(?<![^\W_])(?:{_UUID}|{_DATE}|{_TIME_OF_DAY}|{_HEXADECIMAL}|{_UNIX_TIME})(?![^\W_])")
 _MEASUREMENT_NAME = re.compile(r"(?i)(?:^|[._])(?:duration|elapsed|latency|took|pid)(?:_?(?:ms|s|seconds))?$")
-_ATTEMPTS = "attempts?|retry|retries|retried|tries|deliveries|stalled|ats|atm|stc"
+_ATTEMPTS = "attempts?|retry|retries|retried|tries|stalled|ats|atm|stc"
 """The counters that a correct recovery increments. The abbreviations are BullMQ's."""
 _ATTEMPTS_NAME = re.compile(rf"(?i)(?:^|\.)(?:{_ATTEMPTS})(?:_?(?:count|counter|made|started))?$")
-_HISTORY_NAME = re.compile(r"(?i)[\W_](?:events|logs?|history|audit)$")
+_LOG_NAME = re.compile(r"(?i)[\W_](?:logs?|history|audit)$")
+_EVENTS_NAME = re.compile(r"(?i)[\W_]events$")
 _ID_NAME = re.compile(r"(?:^|[._])(?:id|pk|member|element|key|[0-9]{1,9})$|[a-z](?:Id|ID)$")
 _INTEGER = re.compile(r"(?<![^\W_])[0-9]++(?![^\W_])")
 _NUMBER = re.compile(r"-?[0-9]++(?:\.[0-9]++)?")
@@ -43,10 +44,16 @@ def mask_fields(fields: Sequence[Field], *, masks_ids: bool) -> list[Field]:
     return masked
 
 
-def is_history(place: str) -> bool:
-    """Returns whether a place is named like a log, to which a correct recovery adds entries."""
+def is_log(place: str, *, has_new_entries: bool) -> bool:
+    """Returns whether a place is named like a log, to which a correct recovery may add entries.
+
+    Events are often the application's data, as in `payment_events`. They count as a log only if they have an entry that
+    no correct run has, such as BullMQ's `stalled`.
+    """
     name, _, _ = place.partition(" (database ")
-    return _HISTORY_NAME.search(name) is not None
+    if _EVENTS_NAME.search(name):
+        return has_new_entries
+    return _LOG_NAME.search(name) is not None
 
 
 class NameMasks:

@@ -4,6 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, cast
 
+import pytest
+
 from cluster.pipeline.faults.rule import KILL_KINDS
 from orrery.explore.job import Job
 from orrery.explore.job_cluster import ClockUnavailable
@@ -12,6 +14,7 @@ from orrery.explore.recovery import plan_kills, run_kill
 from orrery.explore.reruns import Baseline
 from orrery.explore.results import Difference, Interruption, Rerun
 from orrery.explore.settings import Settings
+from orrery.explore.state.comparison import LONGER_LOG
 from orrery.explore.state.deadlines import PENDING_DEADLINE
 from orrery.explore.state.reading import State
 from plugin.state import ServiceState
@@ -140,6 +143,32 @@ def test_an_additional_entry_is_only_a_suspicion() -> None:
     rerun = explore(UntidyJob(resumable=["QUEUED", "RUNNING"]))[2]
     assert (rerun.outcome, rerun.differences) == ("suspicion", [Difference("redis:marker", "value=1", "")])
     assert "only additional entries" in rerun.doubt
+
+
+@pytest.mark.parametrize(
+    ("place", "outcome", "doubt"),
+    [
+        ("smtp:inbox", "wrong-state", ""),
+        ("postgres:payment_events", "wrong-state", ""),
+        ("postgres:audit_log", "suspicion", LONGER_LOG),
+    ],
+)
+def test_a_duplicate_is_a_finding_unless_it_is_in_a_log(place: str, outcome: str, doubt: str) -> None:
+    class RepeatingJob(FakeJob):
+        copies = 1
+
+        def let_timeouts_elapse(self) -> None:
+            self.copies = 2 if self.status == "RUNNING" else 1
+
+        def read_lasting_state(self) -> State:
+            state = super().read_lasting_state()
+            for _ in range(self.copies):
+                state.services["cache"].add(place, {"kind": "paid"})
+            return state
+
+    rerun = explore(RepeatingJob(resumable=["QUEUED", "RUNNING"]))[2]
+    assert (rerun.outcome, rerun.doubt) == (outcome, doubt)
+    assert rerun.differences == [Difference(place, "2 × kind=paid", "1 × kind=paid")]
 
 
 def test_a_task_whose_lease_is_a_future_timestamp_is_only_a_suspicion() -> None:

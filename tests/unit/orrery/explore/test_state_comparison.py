@@ -17,7 +17,7 @@ import pytest
 from hypothesis import given
 
 from orrery.explore.results import Difference
-from orrery.explore.state.comparison import DIFFERENCES_MAX, Expectation
+from orrery.explore.state.comparison import DIFFERENCES_MAX, Expectation, find_log_additions
 from orrery.explore.state.fields import split_fields
 from orrery.explore.state.reading import State
 from plugin.state import ServiceState
@@ -139,7 +139,35 @@ def test_masks_ids_only_after_a_sequence_has_skipped_a_value() -> None:
     ]
 
 
-def test_a_history_may_have_more_entries_but_not_fewer() -> None:
+@pytest.mark.parametrize("place", ["postgres:payment_events", "kafka:order-events", "redis:events", "smtp:inbox"])
+def test_no_mask_hides_a_duplicate(place: str) -> None:
+    def paid(number: int) -> tuple[str, Mapping[str, object]]:
+        return place, {"kind": "paid", "id": number, "attempts": number, "token": secrets.token_urlsafe()}
+
+    runs = [state(paid(1), last_id=1) for _ in range(2)]
+    assert compare(state(paid(1), paid(2), last_id=2), *runs) == [
+        Difference(place, "2 × kind=paid, id=*, token=*", "1 × kind=paid, id=*, token=*")
+    ]
+
+
+def test_a_counter_of_deliveries_is_compared() -> None:
+    differences = compare(state(("redis:driver", {"deliveries": 2})), state(("redis:driver", {"deliveries": 1})))
+    assert differences == [Difference("redis:driver", "deliveries=2", "deliveries=1")]
+
+
+def test_a_duplicate_in_a_log_is_listed_separately() -> None:
+    started = ("postgres:audit_log", {"step": "started"})
+    once = Expectation.from_runs([state(started)])
+    twice = Expectation.from_runs([state(started, started)])
+    actual = state(started, started)
+    assert once.differences(actual) == []
+    assert find_log_additions([once], actual) == [
+        Difference("postgres:audit_log", "2 × step=started", "1 × step=started")
+    ]
+    assert find_log_additions([once, twice], actual) == []
+
+
+def test_events_that_record_a_recovery_may_have_more_entries_but_not_fewer() -> None:
     def run(*events: str) -> State:
         return state(*[("redis:bull:mail:events", {"event": event}) for event in events])
 
