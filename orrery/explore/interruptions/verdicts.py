@@ -10,7 +10,7 @@ from orrery.explore.interruptions.points import count_writes, is_lasting_write
 from orrery.explore.names import without_generated_parts, without_numbers
 from orrery.explore.planning import is_significant
 from orrery.explore.results import Difference, RunOutcome
-from orrery.explore.state.comparison import Expectation, is_leftover
+from orrery.explore.state.comparison import LONGER_LOG, Expectation, find_log_additions, is_leftover
 from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
 from orrery.explore.state.masks import mask_text
 
@@ -38,7 +38,7 @@ def judge_recovery(record: Record, once: Sequence[Record], twice: Sequence[Recor
     """Judges a call that was repeated after a crash or an error. The repeat may do the work, or find it done."""
     differences = min(_compare(record, once), _compare(record, twice), key=len)
     if not differences:
-        return _accept(record, once)
+        return _accept(record, once, twice)
     has_lost_data = any(not difference.actual for difference in differences)
     doubt = ""
     if has_handled_error(record) and not has_lost_data:
@@ -94,11 +94,16 @@ def _expect(references: Sequence[Record]) -> Expectation:
     return Expectation.from_runs([each.state for each in references if each.state is not None])
 
 
-def _accept(record: Record, references: Sequence[Record]) -> Verdict:
+def _accept(record: Record, *correct_runs: Sequence[Record]) -> Verdict:
     """Returns the verdict on a state without differences, which is clean only if all of it was compared."""
     assert record.state is not None
-    gaps = _expect(references).gaps(record.state)
-    return Verdict("not-reached", message=gaps[0]) if gaps else Verdict("tolerated")
+    expectations = [_expect(references) for references in correct_runs]
+    gaps = [gap for expectation in expectations for gap in expectation.gaps(record.state)]
+    if gaps:
+        return Verdict("not-reached", message=gaps[0])
+    if additions := find_log_additions(expectations, record.state):
+        return Verdict("suspicion", additions, doubt=LONGER_LOG)
+    return Verdict("tolerated")
 
 
 def _have_both_won(record: Record, serial: Record) -> bool:

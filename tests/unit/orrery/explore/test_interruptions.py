@@ -10,6 +10,7 @@ from orrery.explore.interruptions.experiment import Record, Result
 from orrery.explore.observation import Caller, CallRecord, Observation
 from orrery.explore.results import Difference
 from orrery.explore.settings import Settings
+from orrery.explore.state.comparison import LONGER_LOG
 from orrery.explore.state.reading import State
 from plugin.state import ServiceState
 from tests.unit.orrery.explore.observations import request
@@ -124,6 +125,7 @@ HANDLED = [write("redis:SET:a", fault="outage", is_applied=False), write("redis:
         (record([DONE]), "tolerated", ""),
         (record([DONE, DONE]), "tolerated", ""),
         (record([DONE], gaps={"postgres:log": "it is locked"}), "not-reached", ""),
+        (record([DONE, ("postgres:log", {"step": "started"})]), "suspicion", LONGER_LOG),
         (record([task(status="RUNNING")]), "wrong-state", ""),
         (record([task(status="RUNNING", until=(NOW_S + 60) * 1000)]), "suspicion", verdicts.PENDING_DEADLINE),
         (record([task(status="RUNNING", since=NOW_S - 1)]), "wrong-state", ""),
