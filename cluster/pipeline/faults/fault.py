@@ -5,7 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
-from cluster.pipeline.faults.rule import SILENCE, FaultKind, Rule
+from cluster.pipeline.faults.rule import FaultKind, Rule
 from cluster.pipeline.names import format_resource
 from cluster.pipeline.permissions import Resource
 from runtime.tasks import wait_for_event
@@ -13,8 +13,6 @@ from runtime.tasks import wait_for_event
 LATE_REQUESTS_MAX = 256
 LATE_BYTES_MAX = 256 << 20
 """The number and size of requests held back for `delay` at which a process gives further requests no delay."""
-SILENCED_REQUESTS_MAX = 128
-"""The number of requests with `silence` at which a process gives it to no more. Each can hold a connection open."""
 WITHHELD_BYTES_MIN = 32 << 10
 """The size that a request counts as at least while its response is delayed."""
 RELEASED_S_MAX = 1.0
@@ -34,8 +32,6 @@ class Delays:
         """The size in bytes of each late request."""
         self.withheld_bytes = 0
         """The size of the requests whose responses are being delayed."""
-        self.silenced_count = 0
-        """The number of responses that `silence` is holding back."""
 
     @property
     def is_full(self) -> bool:
@@ -113,24 +109,16 @@ class Fault:
         return self._rule.pattern.matches(self._protocol, self._operation, (format_resource(resource),))
 
     async def wait(self) -> None:
-        """Waits for the rule's delay, or until all rules are cleared."""
-        if self.kill_client is not None:
-            if self.is_cleared or not self.kill_client():
-                self.withdraw()
-        elif self._rule.kind == SILENCE:
-            await self._stay_silent()
-        else:
+        """Waits for the rule's delay, or until all rules are cleared. For `kill-client-after`, kills the client."""
+        if self.kill_client is None:
             await wait_for_event(self._released, self.delay_s)
-
-    async def _stay_silent(self) -> None:
-        if self._delays.silenced_count >= SILENCED_REQUESTS_MAX:
+            return
+        if self.is_cleared:
             self.withdraw()
             return
-        self._delays.silenced_count += 1
-        try:
-            await wait_for_event(self._released, self.delay_s)
-        finally:
-            self._delays.silenced_count -= 1
+        was_killed = self.kill_client()
+        if not was_killed:
+            self.withdraw()
 
     async def withhold(self, size: int) -> None:
         """Delays the response to a request that holds `size` bytes, unless such requests already hold too many."""

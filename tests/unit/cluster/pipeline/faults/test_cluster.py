@@ -330,10 +330,9 @@ async def test_an_outage_fails_all_matches_from_its_nth_on_all_nodes(nodes, book
     assert (await a.book("B1"), booked) == ("booked", ["A1", "B1"])
 
 
-async def test_silence_holds_a_limited_number_of_requests_until_the_rules_are_cleared(nodes, booked, monkeypatch):
-    monkeypatch.setattr("cluster.pipeline.faults.fault.SILENCED_REQUESTS_MAX", 1)
+async def test_silence_holds_a_response_until_the_rules_are_cleared(nodes, booked):
     node = nodes[0]
-    await node.call("POST", rule="seats:Book silence")
+    await node.call("POST", rule="seats:Book#1 silence")
     waiting = asyncio.create_task(node.book("A1"))
     await until(lambda: booked)
     assert await node.book("A2") == "booked"
