@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from plugin.errors import OperatorError
-from plugin.local.nodes import cluster_nodes, console_address, standard_ports
+from plugin.local.nodes import cluster_nodes, cluster_ports
 from plugin.local.state import ClusterState
 from runtime.loopback import is_loopback
 
@@ -24,13 +24,6 @@ def require_plain_loopback(host: str, *, secure: bool) -> None:
         raise OperatorError("--http cannot be combined with --secure, or with a --host other than loopback", code=2)
 
 
-def enable_loopback_proxy(state: ClusterState) -> None:
-    """Adds the gateway's settings to a cluster whose ports have been chosen."""
-    settings = state.settings.setdefault(GATEWAY, {})
-    settings["gateway.loopback_proxy"] = True
-    settings["gateway.cluster_ports"] = _cluster_ports(state)
-
-
 def hook_variables(state: ClusterState, environment: Mapping[str, str]) -> dict[str, str]:
     """Returns the variables that load the hooks into the Python and Node processes of a command."""
     gateway = next(node for node in cluster_nodes(state) if node.service.name == GATEWAY)
@@ -39,16 +32,7 @@ def hook_variables(state: ClusterState, environment: Mapping[str, str]) -> dict[
     node_options = (f"--require {preload}", environment.get("NODE_OPTIONS"))
     return {
         "ORRERY_HTTP_PROXY": f"http://{gateway.address('client')}",
-        "_ORRERY_CLUSTER_PORTS": ",".join(map(str, _cluster_ports(state))),
+        "_ORRERY_CLUSTER_PORTS": ",".join(map(str, cluster_ports(state))),
         "PYTHONPATH": os.pathsep.join(filter(None, import_paths)),
         "NODE_OPTIONS": " ".join(filter(None, node_options)),
     }
-
-
-def _cluster_ports(state: ClusterState) -> list[int]:
-    ports = {console_address(state).port}
-    for node in cluster_nodes(state):
-        ports.update(node.ports.values())
-    for service in state.services:
-        ports.update(port.number for port in standard_ports(state, service))
-    return sorted(ports)

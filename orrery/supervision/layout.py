@@ -13,6 +13,7 @@ from orrery.configuration.shared_settings import SECRET_SUFFIXES, shared_setting
 from plugin.errors import OperatorError
 from plugin.local.nodes import (
     cluster_nodes,
+    cluster_ports,
     console_address,
     console_url,
     shared_ports,
@@ -77,6 +78,9 @@ def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) 
     extra_settings |= dev_mode_settings(directory, state) | {"faults.enabled": True}
     if directory.processes_dir.exists():
         extra_settings["faults.processes_dir"] = str(directory.processes_dir)
+    if state.proxies_http and node.service.name == "gateway":
+        extra_settings["gateway.loopback_proxy"] = True
+        extra_settings["gateway.cluster_ports"] = cluster_ports(state)
     if state.profile == "small":
         extra_settings["clock.single_process"] = True
         extra_settings["clock.temporary"] = state.is_temporary

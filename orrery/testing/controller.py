@@ -73,7 +73,6 @@ class Controller:
         self._parent = os.getppid()
         self._is_terminated = False
         self._project: Project | None = None
-        self._proxies_http = False
         self._standbys: Standbys | None = None
         """None until the first reset."""
         self._sessions = [os.getsid(0)]
@@ -136,7 +135,6 @@ class Controller:
         require_safe_host(host, insecure=insecure, secure=bool(secure))
         if http:
             http_option.require_plain_loopback(host, secure=bool(secure))
-        self._proxies_http = http
         self._project = None if project_dir is None else find_project(Path(project_dir))
         options = combine_options(
             self._project,
@@ -192,8 +190,7 @@ class Controller:
         if port_base is None:
             reservation = reserve_ports(host, layout.required_port_count(state), avoided)
             state.port_base = self._cleanup.enter_context(reservation)
-        if http:
-            http_option.enable_loopback_proxy(state)
+        state.proxies_http = http
         state.is_temporary = True
         self._initial = state
         self._cleanup.callback(self._kill_all)
@@ -254,7 +251,7 @@ class Controller:
         environment = command_environment(
             self._directory, self._initial, self._project, self._directory.root, has_profiles=True
         )
-        if self._proxies_http:
+        if self._initial.proxies_http:
             environment |= http_option.hook_variables(self._initial, environment)
         return environment
 

@@ -193,3 +193,13 @@ def require_running_service(directory: ClusterDirectory, state: ClusterState, se
     """Raises OperatorError if no node of a service runs. Another cluster may then be listening on its addresses."""
     if not any(node.service == service and is_alive(node.pid, node.start) for node in state.nodes.values()):
         raise OperatorError(f"no process of {service} is running in {directory.root}; `orrery up` starts it")
+
+
+def cluster_ports(state: ClusterState) -> list[int]:
+    """Returns the ports of the nodes and the console, and the standard ports."""
+    ports = {console_address(state).port}
+    for node in cluster_nodes(state):
+        ports.update(node.ports.values())
+    for service in state.services:
+        ports.update(port.number for port in standard_ports(state, service))
+    return sorted(ports)

@@ -86,6 +86,8 @@ class ClusterState:
     """Whether the standard ports listen on all interfaces, as in a container. The nodes' own ports never do."""
     is_temporary: bool = False
     """Whether the cluster belongs to `orrery run`, `orrery explore` or the fixtures, which delete it."""
+    proxies_http: bool = False
+    """Whether the cluster was started with `--http`. It is not in `settings`, because a backup restores those."""
     unknown: dict[str, object] = field(default_factory=dict)
     """The fields in the state file that this release does not recognize, written by a later release."""
 
@@ -219,7 +221,8 @@ class ClusterDirectory:
         version = FORMAT_WITH_USERS if state.users_keys_file else FORMAT
         document = {"format": version, **cast("dict[str, object]", asdict(state))}
         del document["unknown"]
-        for name in ("member_ids", "left", "users_keys_file", "dev", "ports_are_public", "is_temporary"):
+        optional = ("member_ids", "left", "users_keys_file", "dev", "ports_are_public", "is_temporary", "proxies_http")
+        for name in optional:
             if not document[name]:
                 del document[name]  # Release 0.2 rejects unknown fields.
         if state.ports is None:

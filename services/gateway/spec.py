@@ -14,7 +14,7 @@ SPEC = ServiceSpec(
     endpoints={"gateway": "http://"},
     secret_files=("gateway.api_keys",),
     needs={"discovery.registry": ("registry", "client"), "gateway.kv_peers": ("kv", "peer")},
-    local_settings=("gateway.access_log", "gateway.shares_port"),
+    local_settings=("gateway.access_log", "gateway.shares_port", "gateway.loopback_proxy", "gateway.cluster_ports"),
     console="gateway.console",
     standard_ports=(StandardPort("gateway", "gateway"),),
     environment=(EnvironmentVariable("ORRERY_GATEWAY_URL", "gateway", takes_all=False),),

@@ -5,6 +5,7 @@ import json
 import select
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -15,12 +16,15 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from orrery.backup.cluster import local_cluster
+from orrery.node.serve import read_config
 from orrery.project.controller_process import ControllerProcess
+from plugin.local.state import ClusterDirectory
 from services.postgres.server.installation import find_installation
 from tests.conformance.clients import ROOT
 from tests.conformance.clusters import wait_for
 from tests.conformance.faults.rules import fault_rule
-from tests.unit.free_ports import free_port
+from tests.unit.free_ports import AUTO_PORT_RANGE
 
 clients = pytest.importorskip("tests.conformance.faults.command_clients")
 
@@ -110,8 +114,17 @@ class Command:
 
 
 @pytest.fixture(scope="module")
-def command():
-    with HTTPServer(("127.0.0.1", 0), Provider) as provider, closing(ControllerProcess()) as controller:
+def controller():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("ORRERY_PORT_RANGE", AUTO_PORT_RANGE)
+        started = ControllerProcess()
+    with closing(started):
+        yield started
+
+
+@pytest.fixture(scope="module")
+def command(controller):
+    with HTTPServer(("127.0.0.1", 0), Provider) as provider:
         provider.requests = {}
         threading.Thread(target=provider.serve_forever, args=(0.05,), daemon=True).start()
         started = Command(controller, provider)
@@ -248,8 +261,21 @@ def test_a_call_to_a_loopback_server_is_logged_and_unchanged(command, name):
 
 
 def test_a_server_that_does_not_listen_gives_no_response(command):
-    with pytest.raises(ConnectionError):
-        command.proxy_request("POST", f"http://127.0.0.1:{free_port()}/")
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        _, port = reserved.getsockname()
+        with pytest.raises(ConnectionError):
+            command.proxy_request("POST", f"http://127.0.0.1:{port}/")
+
+
+def test_a_backup_does_not_record_the_proxy(command):
+    source = local_cluster(ClusterDirectory(command.controller.data_dir))
+    assert "gateway" not in source.record.settings
+
+
+def test_the_command_can_start_a_node_of_its_own(command):
+    config = read_config("gateway", None, command.env)
+    assert not config.gateway.loopback_proxy
 
 
 @pytest.mark.parametrize(

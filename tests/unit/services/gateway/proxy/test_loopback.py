@@ -2,9 +2,11 @@
 
 import pytest
 
+from orrery.backup.settings import is_backed_up_setting
 from orrery.project.http_option import require_plain_loopback
 from plugin.errors import OperatorError
 from services.gateway.config import GatewaySection
+from services.gateway.spec import SPEC
 from tests.unit.services.gateway.proxy.local_proxy import respond_with, running_proxy
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
@@ -23,6 +25,11 @@ async def test_another_gateway_ignores_the_server_of_an_absolute_url():
 def test_a_gateway_that_other_machines_can_reach_rejects_the_setting(options):
     with pytest.raises(ValueError, match="loopback_proxy needs a loopback address"):
         GatewaySection(loopback_proxy=True, **options)
+
+
+@pytest.mark.parametrize("setting", ["gateway.loopback_proxy", "gateway.cluster_ports"])
+def test_a_backup_omits_the_setting(setting):
+    assert not is_backed_up_setting(SPEC, setting)
 
 
 @pytest.mark.parametrize(("host", "secure"), [("192.0.2.1", False), ("127.0.0.1", True)])
