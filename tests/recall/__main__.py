@@ -31,8 +31,6 @@ class Result(Enum):
     """The bug has no fix, or the fixed version's exploration reports it too or is incomplete."""
     MISSED = "missed"
     NOT_RUN = "not run"
-    TESTS_PASS = "tests pass"
-    """The result of `--check`."""
 
 
 @dataclass(frozen=True)
@@ -48,9 +46,10 @@ def namespace_words() -> list[str]:
     return ["unshare", "--net", "--map-current-user", "--keep-caps", *START_LOOPBACK]
 
 
-def run_orrery(bug: Bug, installation: Installation, arguments: list[str]) -> subprocess.CompletedProcess[str]:
-    """Runs `orrery ARGUMENTS -- TESTS` in a network namespace, and keeps its output beside the project."""
-    orrery = [sys.executable, "-P", "-m", "orrery.main", *arguments, *shlex.split(bug.cluster)]
+def run_exploration(bug: Bug, installation: Installation) -> subprocess.CompletedProcess[str]:
+    """Runs `orrery explore` in a network namespace, and keeps its output beside the project."""
+    options = [*EXPLORE_OPTIONS, *shlex.split(bug.options), *shlex.split(bug.cluster)]
+    orrery = [sys.executable, "-P", "-m", "orrery.main", "explore", *options]
     programs = [installation.environment / "bin", installation.root / "node_modules" / ".bin", os.environ["PATH"]]
     path = os.pathsep.join(map(str, programs))
     done = subprocess.run(
@@ -62,21 +61,29 @@ def run_orrery(bug: Bug, installation: Installation, arguments: list[str]) -> su
         text=True,
         check=False,
     )
-    (installation.root / f"{arguments[0]}.stdout").write_text(done.stdout)
-    (installation.root / f"{arguments[0]}.stderr").write_text(done.stderr)
+    (installation.root / "explore.stdout").write_text(done.stdout)
+    (installation.root / "explore.stderr").write_text(done.stderr)
     return done
 
 
 def explore(bug: Bug, version: str) -> dict[str, Any]:
     """Returns the JSON report of one version's exploration."""
     installation = install(bug, version)
-    done = run_orrery(bug, installation, ["explore", *EXPLORE_OPTIONS, *shlex.split(bug.options)])
+    done = run_exploration(bug, installation)
     if not done.stdout:
         raise NotRunError(f"the exploration has no report; see {installation.root}/explore.stderr")
     report = json.loads(done.stdout)
     if report["failing_tests"]:
         raise NotRunError(f"tests fail without faults; see {installation.root}/explore.stdout")
     return report
+
+
+def gaps_of(report: dict[str, Any], findings: list[dict[str, Any]]) -> set[str]:
+    """Returns the reasons for which the report has explored the findings' tests only in part."""
+    gaps = set()
+    for finding in findings:
+        gaps.update(report["incomplete_tests"].get(finding["test"], ()))
+    return gaps
 
 
 def measure(bug: Bug) -> Measurement:
@@ -88,27 +95,18 @@ def measure(bug: Bug) -> Measurement:
     rule = findings[0]["rule"]
     if not bug.fixed:
         return Measurement(Result.FOUND, f"{rule}; no version has a fix")
-    report = explore(bug, bug.fixed)
-    if any(map(bug.is_reported_by, report["findings"])):
+    fixed_report = explore(bug, bug.fixed)
+    if any(map(bug.is_reported_by, fixed_report["findings"])):
         return Measurement(Result.FOUND, f"{rule}; also reported in {bug.fixed}")
-    if report["unexplored"] or report["stop_reason"]:
+    new_gaps = gaps_of(fixed_report, findings) - gaps_of(report, findings)
+    if fixed_report["unexplored"] or fixed_report["stop_reason"] or new_gaps:
         return Measurement(Result.FOUND, f"{rule}; the exploration of {bug.fixed} is incomplete")
     return Measurement(Result.FOUND_AND_GONE, rule)
 
 
-def check(bug: Bug) -> Measurement:
-    """Runs the tests of both versions without faults."""
-    for version in filter(None, (bug.before, bug.fixed)):
-        installation = install(bug, version)
-        done = run_orrery(bug, installation, ["run"])
-        if done.returncode:
-            raise NotRunError(f"tests fail without faults; see {installation.root}/run.stdout")
-    return Measurement(Result.TESTS_PASS)
-
-
-def measure_and_print(bug: Bug, *, only_checks: bool) -> Result:
+def measure_and_print(bug: Bug) -> Result:
     try:
-        measurement = check(bug) if only_checks else measure(bug)
+        measurement = measure(bug)
     except NotRunError as error:
         measurement = Measurement(Result.NOT_RUN, str(error))
     detail = measurement.detail.replace(f"{ROOT}/", "")
@@ -121,20 +119,20 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--only", metavar="A,B", default="", help="the names of the bugs to measure")
     parser.add_argument("--jobs", type=int, default=2, help="the number of bugs that are measured at once")
-    parser.add_argument("--check", action="store_true", help="only install the versions and run their tests")
     arguments = parser.parse_args()
     names = arguments.only.split(",") if arguments.only else list(bugs)
     for name in names:
         if name not in bugs:
             parser.error(f"there is no bug {name!r}; the bugs are: {', '.join(bugs)}")
     with ThreadPoolExecutor(arguments.jobs) as pool:
-        futures = [pool.submit(measure_and_print, bugs[name], only_checks=arguments.check) for name in names]
+        futures = [pool.submit(measure_and_print, bugs[name]) for name in names]
     results = [future.result() for future in futures]
     print(", ".join(f"{result.value}: {results.count(result)}" for result in Result if result in results))
     if Result.NOT_RUN in results:
         return 1
-    has_goal = not arguments.only and not arguments.check
-    return int(has_goal and results.count(Result.FOUND_AND_GONE) < GOAL)
+    if arguments.only:
+        return 0
+    return int(results.count(Result.FOUND_AND_GONE) < GOAL)
 
 
 if __name__ == "__main__":
