@@ -70,7 +70,7 @@ class Event(msgspec.Struct, rename="pascal"):
 
 
 def parse_command(command: Sequence[str]) -> GoCommand | None:
-    """Returns the parts of a command, or None unless it is `go test` and only runs tests."""
+    """Returns the parts of a command, or None unless it is a `go test` whose tests can be selected one by one."""
     if PurePath(command[0]).name != "go" or list(command[1:2]) != ["test"]:
         return None
     parts = GoCommand(command[0])
@@ -94,7 +94,9 @@ def parse_command(command: Sequence[str]) -> GoCommand | None:
             parts.run_pattern = value
         elif name not in _DROPPED_FLAGS:
             parts.flags.append(word)
-    return parts
+    # In `A|B/small`, the subtest's pattern applies only to B, so `select` could not keep it.
+    has_alternatives_with_subtests = "|" in parts.run_pattern and "/" in parts.run_pattern
+    return None if has_alternatives_with_subtests else parts
 
 
 def _is_value(word: str, flag: str) -> bool:

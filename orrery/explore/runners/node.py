@@ -6,7 +6,6 @@ variables control it:
     _ORRERY_EXPLORE_TEST     the name of the only test to run, or `*` for all. Without it, no runner is changed.
     _ORRERY_EXPLORE_REPORT   the file to which each process appends events, as lines of JSON.
     _ORRERY_EXPLORE_ROOT     the directory to which the paths in names and locations are relative.
-    _ORRERY_EXPLORE_PRELOAD  the option that loads the preload, for scripts that replace NODE_OPTIONS.
 """
 
 import json
@@ -49,7 +48,6 @@ def preload_variables(environment: Mapping[str, str], test: str, report_path: st
         "_ORRERY_EXPLORE_TEST": test,
         "_ORRERY_EXPLORE_REPORT": report_path,
         "_ORRERY_EXPLORE_ROOT": str(Path.cwd()),
-        "_ORRERY_EXPLORE_PRELOAD": option,
     }
 
 

@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from orrery.explore.runners.launch import prepare_survey
 from tests.conformance.clients import BUILD_DIR, build_or_skip
 from tests.conformance.explore.test_explore import HERE, LOST, PYTEST, findings_of
 from tests.conformance.explore.test_explore import project as project
@@ -44,6 +45,38 @@ def assert_explored_per_test(project, *command):
     assert code == 1, output + errors
     assert (output.count("ran the second"), output.count("ran the "), "ran another" in output) == (1, 1, False), output
     assert "1 request got the fault" in errors
+
+
+def survey_without_cluster(folder, *command, **variables):
+    """Returns the output and the report of a command's first run."""
+    environment = {**os.environ, "ORRERY_DATA_DIR": str(folder), **variables}
+    launch = prepare_survey(command, environment)
+    environment.update(launch.variables)
+    done = subprocess.run(launch.command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    return done.stdout + done.stderr, launch.read_report()
+
+
+@needs_node
+def test_a_script_that_sets_node_options_keeps_the_other_preloads(tmp_path):
+    script = "NODE_OPTIONS=--title=custom node --test a.cjs"
+    (tmp_path / "package.json").write_text(json.dumps({"scripts": {"test": script}}))
+    (tmp_path / "hook.cjs").write_text("globalThis.hasHook = true;")
+    (tmp_path / "a.cjs").write_text("""
+        const assert = require("node:assert");
+        require("node:test")("has both", () => assert.deepEqual([hasHook, process.title], [true, "custom"]));
+    """)
+    command = ("npm", "--no-update-notifier", "test")
+    output, report = survey_without_cluster(tmp_path, *command, NODE_OPTIONS="--require ./hook.cjs")
+    assert [test.has_passed for test in report.tests.values()] == [True], output
+
+
+@needs_node
+def test_a_thrown_object_without_a_prototype_is_an_error(tmp_path):
+    (tmp_path / "a.cjs").write_text("""
+        require("node:test")("throws", () => { throw { __proto__: null, message: "no row" }; });
+    """)
+    output, report = survey_without_cluster(tmp_path, "node", "--test", "a.cjs")
+    assert [test.failure.message for test in report.tests.values()] == ["Error: no row"], output
 
 
 @needs_node

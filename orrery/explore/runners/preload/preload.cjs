@@ -24,12 +24,12 @@ function reportUnhandledErrors() {
   };
 }
 
-/** Keeps this file in a script such as `NODE_OPTIONS=--experimental-vm-modules jest`. */
+/** Makes a script such as `NODE_OPTIONS=--experimental-vm-modules jest` extend the variable, which has the preloads. */
 function keepPreloadInScripts() {
   const spawn = ChildProcess.prototype.spawn;
   ChildProcess.prototype.spawn = function (options) {
     if (options.args[1] === "-c") {
-      options.args[2] = options.args[2].replace(/(?<=^|\s)NODE_OPTIONS=/g, '$&"$$_ORRERY_EXPLORE_PRELOAD "');
+      options.args[2] = options.args[2].replace(/(?<=^|\s)NODE_OPTIONS=/g, '$&"$$NODE_OPTIONS "');
     }
     return spawn.call(this, options);
   };

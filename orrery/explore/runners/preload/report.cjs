@@ -65,6 +65,7 @@ function typesOf(error) {
   if (error.matcherResult || error.code === "ERR_ASSERTION") {
     types.add("AssertionError");
   }
+  types.add("Error"); // Vitest's copy of a thrown plain object has no name and no prototype.
   return [...types].filter((type) => typeof type === "string");
 }
 

@@ -44,7 +44,7 @@ def suite_with_requests(*times):
     ("command", "selected"),
     [
         ("go test -race -tags a,b ./x ./y -count 3 -coverprofile=c", "go test shop/cart -run=^TestA$ -race -tags=a,b"),
-        ("go test -ldflags -s -run 'A|B/small' .", "go test shop/cart -run=^TestA$/small -ldflags=-s"),
+        ("go test -ldflags -s -run 'A/small' .", "go test shop/cart -run=^TestA$/small -ldflags=-s"),
         ("go test . -cluster -db 3 -args -run x", "go test shop/cart -run=^TestA$ -cluster -db=3 -args -run x"),
     ],
 )
@@ -53,8 +53,10 @@ def test_the_command_of_a_go_test_keeps_the_flags_that_affect_it(command, select
     assert [test.target.command for test in report.tests.values()] == [tuple(selected.split())]
 
 
-@pytest.mark.parametrize("command", ["go run .", "go", "make test", "go test -bench . ./...", "go test -c"])
-def test_other_commands_are_not_taken_for_go_test(command):
+@pytest.mark.parametrize(
+    "command", ["go run .", "go", "make test", "go test -bench . ./...", "go test -c", "go test -run A|B/small"]
+)
+def test_other_commands_are_explored_as_a_whole(command):
     assert go.parse_command(command.split()) is None
 
 
