@@ -47,6 +47,9 @@ class AccessRequest(msgspec.Struct, frozen=True, kw_only=True):
     source_address: str = ""
     is_secure: bool = False
     now_ms: int = 0
+    """The real time, which signatures use."""
+    clock_offset_s: float = 0.0
+    """The seconds by which `orrery clock` has advanced the time of object locks."""
     is_head_bucket: bool = False
 
     @property
@@ -219,7 +222,8 @@ def _remaining_retention_days(request: AccessRequest) -> str | None:
     until_ms = _retain_until_ms(request)
     if until_ms is None:
         return None
-    remaining_ms = until_ms - request.now_ms
+    data_now_ms = request.now_ms + int(request.clock_offset_s * 1000)
+    remaining_ms = until_ms - data_now_ms
     return str((remaining_ms + _DAY_MS - 1) // _DAY_MS)
 
 

@@ -338,7 +338,8 @@ class S3Request(AwsRequest):
             region=self.store.region,
             source_address=self.http.peer.rpartition(":")[0].strip("[]"),
             is_secure=self.store.scheme == "https",
-            now_ms=self.store.now_ms(),
+            now_ms=int(self.store.clock.wall_s() * 1000),
+            clock_offset_s=self.store.clock_offset.offset_s,
             is_head_bucket=self.method == "HEAD" and not self.key,
         )
 

@@ -273,6 +273,17 @@ async def test_signature_age(ann: S3Client, nobody: S3Client) -> None:
         assert (await post(nobody, signed(version=4, time=time))).status == expected
 
 
+async def test_an_advance_of_the_clock_shortens_locks_but_does_not_age_signatures(
+    handler: S3Handler, ann: S3Client, nobody: S3Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(handler._store.clock_offset, "offset_s", 86_400.0)
+    await deny(ann, "s3:GetObject", "NumericGreaterThan", "s3:signatureAge", 600_000)
+    assert (await nobody("GET", presigned_url(4))).status == 200
+    await deny(ann, "s3:PutObjectRetention", "NumericGreaterThan", "s3:object-lock-remaining-retention-days", 10)
+    assert (await put_retention(ann, "GOVERNANCE", 11)).status == 200
+    assert (await put_retention(ann, "GOVERNANCE", 11.5)).status == DENIED
+
+
 @pytest.mark.parametrize(("key", "header"), [("aws:Referer", "referer"), ("aws:UserAgent", "user_agent")])
 async def test_form_upload_keeps_the_client_headers(ann: S3Client, nobody: S3Client, key: str, header: str) -> None:
     await deny(ann, "s3:PutObject", "StringEquals", key, "bad")
