@@ -186,9 +186,9 @@ async def serve(
         notices: list[str] = []
         if is_open:
             parts = {**process.presence.info_sections(), **service.info_sections()}
-            if process.clock_offset.offset_s:
-                parts = {**parts, OFFSET_FIELD: process.clock_offset.offset_s}
             notices = [*service.notices(), *process.jobs.notices(), *process.faults.injector.notices()]
+        if process.clock_offset.offset_s:
+            parts = {**parts, OFFSET_FIELD: process.clock_offset.offset_s}
         return Info(kind.name, config.node, role, leader, config.endpoints, config.data_dir, notices, parts)
 
     def accept_delay_s() -> float:

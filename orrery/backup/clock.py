@@ -30,6 +30,14 @@ def read_clock_offset_s(cluster: SourceCluster) -> float:
     raise OperatorError("no node reports the cluster's time on its admin port; nothing was backed up")
 
 
+def restored_profile(manifest: Manifest) -> str:
+    """Returns the profile of the restored cluster.
+
+    Only the small profile has an offset. A backup through a registry records the standard profile even for that one.
+    """
+    return "small" if manifest.clock_offset_s else manifest.cluster.profile
+
+
 async def restore_clock_offset(manifest: Manifest, service: str, members: Sequence[RestoredMember]) -> None:
     """Stores the backup's offset with the restored data of a service. Raises OSError."""
     if not manifest.clock_offset_s or SERVICES[service].runs_external_server:

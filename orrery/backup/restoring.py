@@ -8,7 +8,7 @@ from typing import Any
 from cluster.deployment.catalog import SERVICES, config_class, services_with_module
 from cluster.raft.driver import ReplicaCorrupted
 from cluster.service.members import cluster_id, member_id
-from orrery.backup.clock import restore_clock_offset
+from orrery.backup.clock import restore_clock_offset, restored_profile
 from orrery.backup.manifest import Manifest
 from orrery.backup.repository import Repository
 from orrery.backup.secret_files import restore_secrets
@@ -53,13 +53,14 @@ async def restore(
             wanted = [USER_STORE, *wanted]
         elif original.has_users:
             print_error(f"warning: {manifest.name} has no {USER_STORE}, so the users and their grants are not restored")
+        profile = restored_profile(manifest)
         settings = {}
-        for service in services_with_dependencies(wanted, original.profile):
+        for service in services_with_dependencies(wanted, profile):
             if values := _restored_settings(manifest, service):
                 settings[service] = values
         settings[AWS] = original.settings.get(AWS, {})
         state = Supervisor(directory).prepare_state(
-            wanted, HOST, port_base, original.profile, original.is_secure, settings, users=original.has_users
+            wanted, HOST, port_base, profile, original.is_secure, settings, users=original.has_users
         )
         unfinished.save(state)
         restore_secrets(manifest, state.services, unfinished.secrets)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from orrery.backup.clock import require_no_future_data
+from orrery.backup.clock import require_no_future_data, restored_profile
 from orrery.backup.manifest import BackedUpCluster, Manifest, ServiceBackupRecord
 from orrery.backup.member import compute_restore_generation, member_config, reason_to_skip, restore_member
 from orrery.backup.repository import Repository
@@ -54,6 +54,12 @@ def test_a_member_rejects_data_from_the_future() -> None:
     require_no_future_data(manifest(time.time() - 1000), "kv")
     with pytest.raises(OperatorError, match="members keep real time"):
         require_no_future_data(manifest(time.time()), "kv")
+
+
+@pytest.mark.parametrize(("offset_s", "profile"), [(0, "standard"), (900, "small")])
+def test_a_backup_with_an_offset_is_restored_to_a_cluster_that_applies_it(offset_s: float, profile: str) -> None:
+    discovered = BackedUpCluster("token", "standard", False, ["kv"], {})
+    assert restored_profile(Manifest(2, "backup", "", discovered, {}, clock_offset_s=offset_s)) == profile
 
 
 def test_another_cluster_token_separates_two_restores_of_one_backup(monkeypatch: pytest.MonkeyPatch) -> None:
