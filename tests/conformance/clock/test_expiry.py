@@ -354,6 +354,20 @@ def test_each_run_of_a_recurring_schedule_starts_up_to_a_limit(apis, advance):
     apis.aws("scheduler").delete_schedule(Name="tick")
 
 
+def test_the_deduplication_interval_of_a_topic(apis, advance):
+    sns = apis.aws("sns")
+    attributes = {"FifoTopic": "true", "ContentBasedDeduplication": "true"}
+    topic = sns.create_topic(Name="once.fifo", Attributes=attributes)["TopicArn"]
+
+    def publish():
+        return sns.publish(TopicArn=topic, Message="a", MessageGroupId="g")["SequenceNumber"]
+
+    first = publish()
+    assert publish() == first
+    advance("6m")
+    assert publish() != first
+
+
 def test_an_sns_retry(apis, advance, application_port):
     def attempts():
         return sum(post["Type"] == "Notification" for post in Application.posts)
@@ -382,6 +396,22 @@ def test_an_item_ttl(apis, advance):
     assert dynamodb.scan(TableName="sessions", ConsistentRead=True)["Count"] == 1
     advance("5m")
     assert dynamodb.scan(TableName="sessions", ConsistentRead=True)["Count"] == 0
+
+
+def test_an_idempotency_token(apis, advance):
+    dynamodb = apis.put_expiring_item("counters", 3600)
+    item = {"TableName": "counters", "Key": {"id": {"S": "a"}}}
+    update = {**item, "UpdateExpression": "ADD hits :one", "ExpressionAttributeValues": {":one": {"N": "1"}}}
+
+    def increment():
+        dynamodb.transact_write_items(TransactItems=[{"Update": update}], ClientRequestToken="once")
+        return dynamodb.get_item(**item, ConsistentRead=True)["Item"]["hits"]["N"]
+
+    assert increment() == "1"
+    advance("5m")
+    assert increment() == "1"
+    advance("15m")
+    assert increment() == "2"
 
 
 def test_lifecycle_rules_and_their_events(apis, advance):
@@ -436,6 +466,17 @@ def test_a_scroll(apis, advance):
     call("POST", f"{url}/_search/scroll", scroll)
     advance("15m")
     assert request("POST", f"{url}/_search/scroll", scroll).status == 404
+
+
+def test_a_point_in_time(apis, advance):
+    url = apis.env["OPENSEARCH_URL"]
+    assert request("PUT", f"{url}/moons/_doc/1?refresh=true", {"name": "Io"}).status == 201
+    point = call("POST", f"{url}/moons/_search/point_in_time?keep_alive=15m")["pit_id"]
+    search = {"pit": {"id": point, "keep_alive": "15m"}}
+    advance("10m")
+    call("POST", f"{url}/_search", search)
+    advance("16m")
+    assert request("POST", f"{url}/_search", search).status == 404
 
 
 def test_a_cached_response(apis, advance):
