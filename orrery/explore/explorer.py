@@ -19,6 +19,7 @@ from orrery.explore.progress import Progress
 from orrery.explore.reruns import run_baseline
 from orrery.explore.results import Exploration
 from orrery.explore.settings import Settings
+from orrery.explore.survey import Survey
 from plugin.errors import OperatorError
 from runtime.terminal import format_elapsed
 
@@ -141,7 +142,8 @@ class Explorer:
             extra_jobs_max = 0
             with self._changed:
                 self._progress.line("The cluster has fixed ports, so there is one job; `--ports auto` allows more.")
-        with closing(job.survey(self._set_unsurveyed_count)) as tests:
+        survey = Survey(job, self._settings, self._set_unsurveyed_count)
+        with closing(survey.run()) as tests:
             for target, run in tests:
                 with self._changed:
                     self._unsurveyed_count = max(0, self._unsurveyed_count - 1)

@@ -1,7 +1,7 @@
 """A job: a cluster, and the processes that run one test at a time against it."""
 
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
 from orrery.explore.channel import PluginListener
@@ -13,7 +13,6 @@ from orrery.explore.pytest_process import PytestProcess
 from orrery.explore.result_caches import cache_variables
 from orrery.explore.runners.launch import prepare_launch
 from orrery.explore.settings import Settings
-from orrery.explore.survey import Survey
 
 POLL_S = 0.01
 
@@ -32,13 +31,6 @@ class Job:
         """The process that has collected the tests, and forks for each run."""
         self.can_fork = True
         """False once pytest has failed to start, or has reported that it cannot fork. Each run then starts pytest."""
-
-    def survey(self, on_count: Callable[[int], None]) -> Generator[tuple[Target, Observation | None], None, None]:
-        """Runs the command without faults, and yields each test with its run. A JUnit file has no passing test's run.
-
-        `on_count` gets the number of tests as soon as it is known.
-        """
-        return Survey(self, self._settings, on_count).run()
 
     def run(self, target: Target, rule: str, limit_s: float, *, forks: bool, is_baseline: bool = False) -> Observation:
         """Runs one test from the starting state, with a rule unless `rule` is empty."""

@@ -5,8 +5,8 @@ import shlex
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from orrery.explore.job import Job
 from orrery.explore.job_cluster import REQUESTS_MAX
 from orrery.explore.observation import Failure, Observation, Target
 from orrery.explore.pytest_plugin.connection import PACKAGE
@@ -17,16 +17,13 @@ from orrery.explore.settings import Settings
 from orrery.explore.targets import junit_targets, pytest_targets
 from plugin.errors import OperatorError
 
-if TYPE_CHECKING:
-    from orrery.explore.job import Job
-
 OUTPUT_LINES_MAX = 20
 
 
 class Survey:
     """Runs the command on one job. Its methods raise what the job's methods raise."""
 
-    def __init__(self, job: "Job", settings: Settings, on_count: Callable[[int], None]) -> None:
+    def __init__(self, job: Job, settings: Settings, on_count: Callable[[int], None]) -> None:
         """`on_count` gets the number of tests as soon as it is known."""
         self._job = job
         self._settings = settings
