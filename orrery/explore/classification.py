@@ -23,7 +23,7 @@ from orrery.explore.planning import (
     is_attempted_write,
     outlasts_expiry,
 )
-from orrery.explore.results import RunOutcome
+from orrery.explore.results import FINDING_OUTCOMES, RunOutcome
 
 PAUSE_S_MIN = 0.1
 """The shortest pause before a retry that can upset a test's timing."""
@@ -36,6 +36,7 @@ LOGGED = "the application has logged the error, and may have taken a fallback"
 PAUSED = "the test may only assume that the client does not pause before a retry"
 NOT_AWAITED = "a worker may repeat the request after the test has ended"
 EXPIRY_PENDING = "the request has started a timeout that had not elapsed"
+MAY_HAVE_SURFACED = "no write was repeated, and the error or the delay may have reached the test"
 UNKNOWN_HANG = "the requests do not explain the hang"
 
 _ELAPSED_TIME = re.compile(r"(?i)elapsed|duration|\btook\b|monotonic|perf_counter|\btime\(\)|total_seconds")
@@ -60,6 +61,8 @@ def classify(rule: Rule, run: Observation, baseline: Observation, skipped_s: flo
         return Verdict("tolerated") if run.failure is None else Verdict("suspicion", doubt=NOT_IN_LOG)
     evidence = Evidence(rule, run, baseline, faulted, skipped_s)
     verdict = _judge(evidence)
+    if verdict.outcome in FINDING_OUTCOMES and not verdict.waits_without_limit and _may_have_surfaced(evidence):
+        verdict = Verdict("suspicion", doubt=MAY_HAVE_SURFACED)
     return verdict._replace(was_retried=evidence.was_retried, was_applied_twice=evidence.was_applied_twice)
 
 
@@ -155,6 +158,15 @@ def _has_surfaced(evidence: Evidence, failure: Failure) -> bool:
     if any(mentions_error_of(raised.message, retry) for retry in evidence.rejected_retries):
         return False
     return any(is_caused_by_fault(error, kind, evidence.faulted) for error in failure.errors)
+
+
+def _may_have_surfaced(evidence: Evidence) -> bool:
+    """Returns whether the runner's report cannot exclude that the test has caught the error, or needs fast requests."""
+    if not evidence.run.hides_handled_errors or evidence.was_applied_twice or evidence.rejected_retries:
+        return False
+    if evidence.rule.kind in FAILURE_KINDS:
+        return not evidence.may_have_repeated_applied_write
+    return evidence.rule.kind in DELAY_KINDS
 
 
 def _was_logged(evidence: Evidence, failure: Failure) -> bool:

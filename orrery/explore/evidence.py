@@ -76,6 +76,11 @@ class Evidence:
         return self.rule.kind != PARTIAL and is_applied_write(self.faulted) and self.was_retried
 
     @property
+    def may_have_repeated_applied_write(self) -> bool:
+        """Whether an equal request follows an applied write. A test that fails early hides that it is a retry."""
+        return is_applied_write(self.faulted) and any(is_same_request(entry, self.faulted) for entry in self._later)
+
+    @property
     def rejected_retries(self) -> list[LogEntry]:
         """The rejected requests that repeat an applied write, or a write of the transaction that it has committed."""
         if not is_applied_write(self.faulted):

@@ -99,6 +99,8 @@ class Observation:
     """The Unix times of those runs' writes to Python's sockets, by the socket's local port."""
     limits_duration: bool = False
     """Whether the test has a time limit of its own, such as that of pytest-timeout."""
+    hides_handled_errors: bool = False
+    """Whether the runner reports neither the errors that the test has caught nor the code of a failed assertion."""
     hits: int = 0
     duration_s: float = 0.0
     setup_s: float = 0.0

@@ -62,6 +62,7 @@ def with_result(run: Observation, test: ReportedTest | None, *, has_unlimited_fa
     The test's result replaces the exit code, which also depends on coverage thresholds and on later steps. The
     runner's timeout is a hang only after a fault that never ends. Otherwise, the test may merely have been slow.
     """
+    run = replace(run, hides_handled_errors=True)
     if test is None:
         return replace(run, status="missing") if run.status == "passed" else run
     run = replace(run, limits_duration=test.limits_duration, ended=min(run.ended, test.body.end))

@@ -37,6 +37,18 @@ def test_a_retried_write_is_applied_twice_unless_it_is_idempotent_or_usual():
     assert verdict("drop-response", passing(idempotent, write()))[:3] == ("tolerated", True, False)
 
 
+def test_a_runner_that_hides_handled_errors_needs_a_repeated_write_for_a_finding():
+    def outcome(fault, *requests, baseline=None):
+        return verdict(fault, failing(*requests, errors=[ASSERTION], hides_handled_errors=True), baseline).outcome
+
+    lost = write(fault="drop-response")
+    assert outcome("drop-response", lost) == "suspicion"
+    assert outcome("error", write(fault="error", is_applied=False), write()) == "suspicion"
+    assert outcome("drop-response", lost, write()) == "wrong-result"
+    assert outcome("drop-response", lost, write(), baseline=passing(write(), write())) == "wrong-result"
+    assert outcome("partial", write(fault="partial")) == "wrong-result"
+
+
 def test_repeating_the_failed_part_of_a_batch_applies_nothing_twice():
     assert verdict("partial", passing(write(fault="partial"), write()))[:3] == ("tolerated", True, False)
 
