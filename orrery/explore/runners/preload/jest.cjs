@@ -21,14 +21,14 @@ function* testsOf(block, titles) {
   }
 }
 
-/** Returns the name of each selected test and whether the project has set its timeout. Skips the other tests. */
+/** Returns the name of each selected test and whether the project has shortened its timeout. Skips the other tests. */
 function selectTests(state, file) {
   const uniqueName = report.uniqueNames();
   const selected = new Map();
   for (const [test, titles] of testsOf(state.rootDescribeBlock, [])) {
     const name = uniqueName(file, titles);
     if (report.isSelected(name)) {
-      const limitsDuration = Boolean(test.timeout) || state.testTimeout !== TIMEOUT_MS_DEFAULT;
+      const limitsDuration = (test.timeout || state.testTimeout) < TIMEOUT_MS_DEFAULT;
       selected.set(test, { name, limitsDuration });
       liftTimeout(test);
     } else {

@@ -44,7 +44,7 @@ function observe(runner) {
   const runTest = runner.runTest;
   runner.runTest = function (done) {
     const timeoutMs = this.test._timeout;
-    report.start(names.get(this.test), timeoutMs > 0 && timeoutMs !== TIMEOUT_MS_DEFAULT);
+    report.start(names.get(this.test), timeoutMs > 0 && timeoutMs < TIMEOUT_MS_DEFAULT);
     if (report.selectedTest) {
       failAfterUnhandledError(this.test);
     }

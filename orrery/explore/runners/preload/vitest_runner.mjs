@@ -69,7 +69,7 @@ export default class Runner extends TestRunner {
   async runTask(test) {
     const hasOwnTimeout = test.timeout !== undefined && test.timeout !== this.config.testTimeout;
     const timeoutMs = hasOwnTimeout ? test.timeout : this.config.projectTimeoutMs;
-    report.start(names.get(test), timeoutMs > 0 && timeoutMs !== TIMEOUT_MS_DEFAULT);
+    report.start(names.get(test), timeoutMs > 0 && timeoutMs < TIMEOUT_MS_DEFAULT);
     try {
       await getTestFn(test)();
     } catch (error) {
