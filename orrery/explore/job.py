@@ -37,6 +37,8 @@ class Job:
         if not target.is_pytest:
             self.cluster.reset()
             launch = prepare_launch(target, self.cluster.environment)
+            if is_baseline:
+                launch = launch.recording_senders()
             run = self.run_command(launch.command, rule, limit_s, loads_plugin=False, variables=launch.variables)
             assert isinstance(run, Observation)
             return launch.complete(run, rule)

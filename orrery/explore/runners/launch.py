@@ -13,7 +13,8 @@ import msgspec
 from cluster.pipeline.faults.rule import Rule
 from orrery.explore.observation import Observation, Target
 from orrery.explore.planning import UNLIMITED_KINDS
-from orrery.explore.runners import go, node
+from orrery.explore.pytest_process import attribute_requests
+from orrery.explore.runners import go, node, senders
 from orrery.explore.runners.report import Report, with_result
 
 _Event = TypeVar("_Event")
@@ -45,7 +46,19 @@ class Launch:
         if run.failure is not None and report.output:
             run.failure = msgspec.structs.replace(run.failure, output=report.output)
         has_unlimited_fault = bool(rule) and Rule.parse(rule).kind in UNLIMITED_KINDS
-        return with_result(run, report.tests.get(self.test), has_unlimited_fault=has_unlimited_fault)
+        run = with_result(run, report.tests.get(self.test), has_unlimited_fault=has_unlimited_fault)
+        if senders_path := self.variables.get(senders.VARIABLE):
+            writes = _read_events(Path(senders_path), senders.Write)
+            attribute_requests(run, senders.origins_of(writes, self.test))
+        return run
+
+    def recording_senders(self) -> "Launch":
+        """Returns a launch whose result has the test's own requests."""
+        if not self.test:
+            return self
+        path = self.report_path.with_name("test-senders.jsonl")
+        path.unlink(missing_ok=True)
+        return replace(self, variables={**self.variables, senders.VARIABLE: str(path)})
 
 
 def prepare_survey(command: Sequence[str], environment: Mapping[str, str]) -> Launch:
@@ -62,7 +75,7 @@ def prepare_launch(target: Target, environment: Mapping[str, str]) -> Launch:
         # Go does not link a test binary again if the file of `-o` is up to date.
         digest = hashlib.sha256(target.package.encode()).hexdigest()
         binary = Path(environment["ORRERY_DATA_DIR"], f"{digest}.test")
-        launch = _prepare_go(target.parts, environment, f"-o={binary}", "-vet=off", "-timeout=0")
+        launch = _prepare_go(target.parts, environment, f"-o={binary}", "-timeout=0")
         return replace(launch, test=target.name)
     test = target.name if target.needs_selection else ""
     return replace(_prepare_other(target.command, environment, test), test=test)
@@ -71,7 +84,11 @@ def prepare_launch(target: Target, environment: Mapping[str, str]) -> Launch:
 def _prepare_go(command: go.GoCommand, environment: Mapping[str, str], *flags: str) -> Launch:
     path = _new_report_path(environment)
     redirection = ("sh", "-c", 'exec "$@" > "$0"', str(path))
-    words = command.words("-json", *flags)
+    # The first run has the overlay too, so that the packages are compiled only once.
+    has_own_overlay = "-overlay" in " ".join([*command.flags, environment.get("GOFLAGS", "")])
+    if not has_own_overlay and (overlay := senders.prepare_go_overlay(command.program, environment)):
+        flags = (*flags, f"-overlay={overlay}")
+    words = command.words("-json", "-vet=off", *flags)
     return Launch(command=(*redirection, *words), variables={}, report_path=path, go_command=command)
 
 

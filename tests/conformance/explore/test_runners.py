@@ -122,6 +122,31 @@ def test_an_assertion_that_keeps_a_mocha_test_from_calling_done_is_its_failure(p
 
 
 @needs_node
+def test_a_node_test_gets_no_faults_in_its_seeding_and_a_caught_error_is_a_suspicion(project):
+    project.copy("runners")
+    (project.path / "node_modules" / "client").mkdir(parents=True)
+    (project.path / "node_modules" / "client" / "index.js").write_text("""
+        const { hostname, port } = new URL(process.env.REDIS_URL);
+        exports.send = async (command) => {
+          await new Promise(setImmediate);
+          const socket = require("node:net").connect(port, hostname);
+          socket.write(`${command}\\r\\n`);
+          for await (const reply of socket) return reply;
+        };
+    """)
+    (project.path / "seeds.cjs").write_text("""
+        const { count } = require("./counter.cjs");
+        require("node:test")("seeds", async () => {
+          await require("client").send("INCRBY visits 5");
+          require("node:assert").equal(await count("visits").catch(() => 0), 6);
+        });
+    """)
+    code, output, errors = project.run("explore", *LOST, "--jobs=1", "--", "node", "--test", "seeds.cjs")
+    assert (code, json.loads(output)["runs"]) == (0, 1), errors
+    assert ("redis:INCR:visits#1" in errors, "may have reached the test" in errors) == (True, True), errors
+
+
+@needs_node
 def test_a_command_that_fails_outside_its_tests_is_not_clean(project):
     project.copy("node")
     command = ("sh", "-c", "node --test --test-name-pattern=like && exit 3")
@@ -139,6 +164,22 @@ def test_go_is_explored_per_test(project):
     assert ("got 2 visits, want 1" in errors, "1 surfaced" in errors) == (True, True), errors
     code, output, _ = project.replay(findings["TestRetry"])
     assert (code, "got 2 visits, want 1" in output, "TestNoRetry" in output) == (1, True, False)
+
+
+@pytest.mark.skipif(not shutil.which("go"), reason="go not found")
+def test_a_go_test_gets_no_faults_in_its_seeding(project):
+    project.copy("go")
+    (project.path / "application.go").write_text("""
+        package counter
+        func handle(step func(string) (string, error)) { step("handled") }
+    """)
+    (project.path / "seed_test.go").write_text("""
+        package counter
+        import "testing"
+        func TestSeed(t *testing.T) { increment("seeded"); handle(increment) }
+    """)
+    code, output, errors = project.run("explore", *LOST, "--jobs=1", "--", "go", "test", "-run=Seed")
+    assert (code, json.loads(output)["runs"]) == (0, 1), errors
 
 
 def can_create_networks():

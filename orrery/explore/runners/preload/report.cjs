@@ -6,6 +6,7 @@ const { appendFileSync } = require("node:fs");
 const { relative, resolve } = require("node:path");
 const { performance } = require("node:perf_hooks");
 const { inspect, stripVTControlCharacters } = require("node:util");
+const { observeWrites } = require("./senders.cjs");
 
 const ERRORS_MAX = 10;
 const TEXT_CHARACTERS_MAX = 8000;
@@ -15,23 +16,37 @@ const STACK_FRAME = /^ +at (?:async )?(?:[^(\n]*\()?(?:file:\/\/)?([^:\n]+):(\d+
 
 const elapsedMs = performance.now.bind(performance);
 const reportPath = process.env._ORRERY_EXPLORE_REPORT;
+const sendersPath = process.env._ORRERY_EXPLORE_SENDERS;
 const rootDir = process.env._ORRERY_EXPLORE_ROOT;
 const selection = process.env._ORRERY_EXPLORE_TEST;
 /** The name of the only test to run, or undefined. */
 const selectedTest = selection === EVERY_TEST ? undefined : selection;
 
 const unhandledListeners = [];
+let observesWrites = false;
 
-function write(event, fields) {
-  if (!reportPath) {
+function append(path, fields) {
+  if (!path) {
     return;
   }
   const time = (performance.timeOrigin + elapsedMs()) / 1000;
   try {
-    appendFileSync(reportPath, `${JSON.stringify({ event, time, ...fields })}\n`);
+    appendFileSync(path, `${JSON.stringify({ time, ...fields })}\n`);
   } catch {
     // The process runs as another user, or has outlived its cluster.
   }
+}
+
+function write(event, fields) {
+  append(reportPath, { event, ...fields });
+}
+
+function start(test, limitsDuration) {
+  if (sendersPath && !observesWrites) {
+    observesWrites = true;
+    observeWrites((port, files) => append(sendersPath, { port, files }));
+  }
+  write("start", { test, limits_duration: limitsDuration });
 }
 
 /** Returns text without colors and unpaired surrogates. */
@@ -140,7 +155,7 @@ module.exports = {
   replaceOptions,
   isSelected: (test) => !selectedTest || test === selectedTest,
   isFileSelected: (file) => !selectedTest || selectedTest.startsWith(nameOf(file, [])),
-  start: (test, limitsDuration) => write("start", { test, limits_duration: limitsDuration }),
+  start,
   end: (test) => write("end", { test }),
   skip: (test) => write("skip", { test }),
   fail: (test, error) => write("failure", { test, ...describeFailure(error) }),
