@@ -1,6 +1,7 @@
 // Configures Vitest. This file is one of its reporters, because a reporter gets the configuration before any test runs.
 "use strict";
 
+const { pathToFileURL } = require("node:url");
 const report = require("./report.cjs");
 const Sequencer = require("./sequencer.cjs");
 
@@ -11,9 +12,11 @@ const REMOVED_OPTIONS = [
 
 module.exports = class Reporter {
   onInit(vitest) {
-    for (const { config } of vitest.projects) {
-      config.runner ??= require.resolve("./vitest_runner.mjs");
-      config.bail = 0;
+    for (const project of vitest.projects) {
+      const vite = project.vite ?? project.server; // Vitest 3 has renamed it.
+      vite.config.server.fs.allow.push(__dirname);
+      project.config.runner ??= require.resolve("./vitest_runner.mjs");
+      project.config.bail = 0;
     }
     vitest.config.bail = 0;
     if (report.selectedTest) {
@@ -27,6 +30,8 @@ module.exports.adapt = () => {
   if (process.argv[2] === "watch" || process.argv[2] === "dev") {
     process.argv[2] = "run";
   }
-  const reporters = ["--reporter=default", `--reporter=${__filename}`];
+  // Vite can refuse to read a file outside the project, but it leaves a data URL to Node.
+  const source = `export { default } from "${pathToFileURL(__filename)}";`;
+  const reporters = ["--reporter=default", `--reporter=data:text/javascript;base64,${btoa(source)}`];
   report.replaceOptions(REMOVED_OPTIONS, ["--run", "--coverage.enabled=false", "--no-file-parallelism", ...reporters]);
 };
