@@ -5,7 +5,7 @@ import os
 import re
 import zlib
 from collections import ChainMap
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import cache
@@ -39,9 +39,9 @@ _CHANGES_VARIABLE = "_ORRERY_ENV_CHANGES"
 """The inherited value and the result's checksum of each entry that refers to itself, so that it is applied once."""
 
 
-def require_defined_variables(project: Project) -> None:
-    """Raises OperatorError if `[env]` needs a variable that neither the project's services nor the caller defines."""
-    services = services_with_dependencies(project.services or default_services())
+def require_defined_variables(project: Project, selected_services: Sequence[str] = ()) -> None:
+    """Raises OperatorError if `[env]` needs a variable that neither a service nor the caller defines."""
+    services = services_with_dependencies([*(project.services or default_services()), *selected_services])
     known = {variable.name for service in services for variable in SERVICES[service].environment}
     if "AWS_ACCESS_KEY_ID" in known:
         known.add("AWS_ENDPOINT_URL")

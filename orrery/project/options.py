@@ -62,9 +62,9 @@ def combine_options(
     changes = [*implied_settings(names or ()), *map(setting_with_service_name, settings)]
     if project is None:
         return ClusterOptions(wanted, profile, dev, ports, parse_settings(changes))
-    check_project(project)
     wanted = wanted or project.services
     known_services = [name for name in wanted or default_services() if name in SERVICES]
+    check_project(project, known_services)
     omitted = SERVICES.keys() - layout.services_with_dependencies(known_services)
     applicable = [text for text in project.settings if text.partition(".")[0] not in omitted]
     with chdir(project.path.parent):  # The file's relative paths must not depend on the working directory.
@@ -89,11 +89,11 @@ def _warn_about_credentials(project: Project, settings: Settings) -> None:
                 print_error(f"warning: {name} in {project.path} keeps full access; replace it unless it is a secret")
 
 
-def check_project(project: Project) -> None:
+def check_project(project: Project, selected_services: Sequence[str] = ()) -> None:
     """Raises OperatorError for the errors that parsing does not find: they depend on services, files or variables."""
     validate_resources(project)
     find_init_entries(project)
-    require_defined_variables(project)
+    require_defined_variables(project, selected_services)
 
 
 def parse_ports_option(value: str | dict[str, object] | None) -> PortChoice | None:

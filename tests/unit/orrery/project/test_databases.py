@@ -65,6 +65,14 @@ def test_a_project_without_the_service_keeps_the_variables_of_its_own_server(mon
     require_defined_variables(parse_project('services = ["all"]\n[env]\nroles = "${DATABASE_URL}"'))
 
 
+def test_a_service_from_the_command_line_defines_its_variables(monkeypatch):
+    monkeypatch.delenv("DATABASE_URL", raising=False)
+    project = parse_project('[env]\nDSN = "${DATABASE_URL}"')
+    with pytest.raises(OperatorError, match="add postgres to `services`"):
+        check_project(project)
+    check_project(project, ["postgres"])
+
+
 def test_a_url_without_a_port_implies_the_standard_one():
     assert (
         local_ports("postgresql+psycopg://me:pw@localhost/shop") == local_ports("jdbc:postgresql://localhost") == [5432]
