@@ -1,4 +1,4 @@
-"""Gives a fork its own connections, event loop and executor threads, without the help of any client library.
+"""Gives a fork its own connections, file offsets, event loop and executor threads, without any client library's help.
 
 Each descriptor keeps its number, so the objects that use it need no change. This requires Linux.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import _socket
 import asyncio
+import fcntl
 import os
 import re
 import select
@@ -29,6 +30,7 @@ class Inheritance:
 
     def __init__(self) -> None:
         self._loop: Any = asyncio._get_running_loop()
+        self._task = asyncio.current_task() if self._loop is not None else None
         threads: list[Any] = threading.enumerate()
         self._workers = [each for each in threads if getattr(each, "_target", None) is executors._worker]
 
@@ -39,8 +41,13 @@ class Inheritance:
         """
         for descriptor in _find_descriptors("socket:"):
             _reconnect(descriptor, servers)
+        for descriptor in _find_descriptors("/"):
+            with suppress(OSError):  # The file's permissions may have changed since it was opened.
+                _reopen_file(descriptor)
         if self._loop is not None:
             asyncio._set_running_loop(self._loop)
+            if self._task is not None and asyncio.current_task() is None:  # Python 3.14 clears it in a fork.
+                asyncio.tasks._enter_task(self._loop, self._task)
             _replace_wakeup_sockets(self._loop)
         for descriptor in _find_descriptors("anon_inode:[eventpoll]"):
             _replace_epoll(descriptor)
@@ -55,6 +62,18 @@ def _find_descriptors(prefix: str) -> Iterator[int]:
             target = os.readlink(path)
         if target.startswith(prefix):
             yield int(path.name)
+
+
+def _reopen_file(descriptor: int) -> None:
+    """Prevents the fork's reads of a regular file from moving the parent's offset."""
+    path = Path(f"/proc/self/fd/{descriptor}")
+    if not path.is_file():
+        return
+    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_APPEND)
+    replacement = os.open(path, flags)
+    os.lseek(replacement, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
+    os.dup2(replacement, descriptor, inheritable=os.get_inheritable(descriptor))
+    os.close(replacement)
 
 
 def _reconnect(descriptor: int, servers: Mapping[str, Any]) -> None:

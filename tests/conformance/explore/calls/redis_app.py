@@ -47,6 +47,10 @@ def register_in_safe_order(store, name):
     store.call(f"SADD names {name}")
 
 
+def register_from_file(store, file):
+    register_in_safe_order(store, file.read())
+
+
 def count_in_pipeline(store):
     store.call("INCR visits", "INCR total")
 

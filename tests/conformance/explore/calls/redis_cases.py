@@ -24,6 +24,13 @@ def test_safe_order(store):
     assert store.call("SISMEMBER names ann") == "1"
 
 
+def test_safe_order_from_an_open_file(store, tmp_path):
+    (tmp_path / "name").write_text("ann")
+    with (tmp_path / "name").open() as file:
+        app.register_from_file(store, file)
+    assert store.call("SISMEMBER names ann") == "1"
+
+
 def test_pipeline(store):
     app.count_in_pipeline(store)
     assert store.call("GET total") == "1"
