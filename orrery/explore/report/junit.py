@@ -5,7 +5,7 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from orrery.explore.report.explanation import describe, find_cause
 from orrery.explore.report.grouping import Group
-from orrery.explore.report.summary import Summary
+from orrery.explore.report.summary import Summary, format_count
 from orrery.explore.report.text import format_group
 
 _NOT_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -36,9 +36,8 @@ def render_junit(summary: Summary) -> str:
         case = SubElement(suite, "testcase", classname=test, name="explored only in part")
         SubElement(case, "skipped", message=reason)
     if exploration.unexplored:
-        case = SubElement(
-            suite, "testcase", classname="orrery explore", name=f"{exploration.unexplored} planned reruns"
-        )
+        name = format_count(exploration.unexplored, "planned rerun")
+        case = SubElement(suite, "testcase", classname="orrery explore", name=name)
         SubElement(case, "skipped", message=exploration.stop_reason)
     if summary.problem:
         case = SubElement(suite, "testcase", classname="orrery explore", name="exploration")

@@ -102,7 +102,7 @@ class Summary:
         lines = [f"{totals}: {counts}." if counts else f"{totals}."]
         if exploration.stop_reason and exploration.stop_reason != self.problem:
             lines.append(f"The exploration stopped early: {exploration.stop_reason}.")
-        if self.gap and self.gap != self.problem:
+        if self.gap and not self.problem:
             lines.append(f"The result is incomplete: {self.gap}.")
         if self.accepted:
             lines.append(f"{format_count(len(self.accepted), 'accepted result')} not shown.")
@@ -112,7 +112,8 @@ class Summary:
         elif not self.problem:
             lines.append("No findings in the reruns so far." if self.gap else "No findings.")
         if self.problem:
-            lines.append(f"The result is incomplete: {self.problem}.")
+            reasons = dict.fromkeys(filter(None, (self.problem, self.gap)))
+            lines.append(f"The result is incomplete: {'; '.join(reasons)}.")
         return lines
 
 
