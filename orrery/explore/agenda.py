@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 from orrery.explore.methods import list_omissions, plan_trials
 from orrery.explore.observation import Observation, Target
+from orrery.explore.planning import is_significant
 from orrery.explore.reruns import Baseline
 from orrery.explore.results import Exploration, Rerun
 from orrery.explore.schedule import Schedule
@@ -98,6 +99,8 @@ class Agenda:
         elif trials := self._plan(target, run, None):
             self._surveyed[target.name] = BaselineTask(target, run)
             self._schedule.add(trials, is_provisional=True)
+        elif any(map(is_significant, run.requests)):  # The data of an earlier test may have changed its requests.
+            self._unplanned.append(BaselineTask(target, run))
         else:
             self._skip(target, NO_FAULTS if run.requests else NO_REQUESTS)
 
@@ -136,6 +139,8 @@ class Agenda:
             self._exploration.tests.append(target.name)
             self._baselines[target.name] = baseline
             self._schedule.add(trials)
+        elif self._settings.only_rule:
+            self._skip(target, f"it has no rerun named {self._settings.only_rule!r}")
         else:
             self._skip(target, NO_FAULTS)
 

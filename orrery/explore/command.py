@@ -12,7 +12,7 @@ from typing import Any
 from cluster.pipeline.faults.rule import KILL_KINDS
 from orrery.cli.cluster_arguments import add_cluster_arguments, add_http_argument
 from orrery.explore.explorer import Explorer
-from orrery.explore.interruptions.planning import RACE
+from orrery.explore.interruptions.planning import CRASH, RACE
 from orrery.explore.methods import DEFAULT_FAULTS, FAULTS
 from orrery.explore.report.reporter import REPORT_OPTIONS, Reporter, add_report_arguments
 from orrery.explore.settings import Settings
@@ -112,18 +112,21 @@ def run(
     names_kill = faults is not DEFAULT_FAULTS and not KILL_KINDS.isdisjoint(faults)
     if names_kill and not recover and not check:
         raise OperatorError("kill-client and kill-client-after need --recover or --check", code=2)
+    kinds = frozenset(faults)
+    if CRASH in kinds and (recover or check):
+        kinds = kinds.union(KILL_KINDS)
     report_options = {name: options.pop(name) for name in REPORT_OPTIONS}
     settings = Settings(
         command=tuple(argv),
         cluster_options=options,
-        kinds=frozenset(faults),
+        kinds=kinds,
         budget_s=budget,
         jobs=jobs,
         hang_after_s=hang_after,
         tests_from=Path(tests_from) if tests_from else None,
         test_command=_parse_template(test_command) if test_command else (),
         is_whole_command=whole_command,
-        explores_races=races or RACE in faults,
+        explores_races=races or RACE in faults or only.startswith(f"{RACE} in "),
         recover_command=recover,
         check_command=check,
         only_rule=only,

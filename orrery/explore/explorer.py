@@ -9,8 +9,8 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 
-from cluster.pipeline.faults.rule import KILL_KINDS
 from orrery.explore.agenda import NO_REQUESTS, NOT_SELECTED, Agenda, BaselineTask, TrialTask
+from orrery.explore.interruptions.planning import CRASH
 from orrery.explore.job import Job
 from orrery.explore.methods import perform_trial
 from orrery.explore.observation import Target
@@ -165,7 +165,7 @@ class Explorer:
         if self._has_mentioned_recovery or has_oracle or target.is_pytest or not target.command:
             return
         self._has_mentioned_recovery = True
-        if not KILL_KINDS.isdisjoint(settings.kinds):
+        if CRASH in settings.kinds:
             self._progress.line("Crashes are not explored. Give --recover COMMAND or --check COMMAND to explore them.")
 
     def _set_unsurveyed_count(self, count: int) -> None:

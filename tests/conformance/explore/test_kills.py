@@ -31,8 +31,8 @@ def test_finds_the_task_that_a_dead_worker_leaves_running(project: Project) -> N
     assert difference == {"place": "redis:task:*", "actual": "status=RUNNING", "expected": "status=DONE, finished=*"}
 
 
-def test_the_replay_repeats_a_kill(project: Project) -> None:
-    _, report = explore(project, *RECOVER)
+def test_crash_selects_the_kills_and_the_replay_repeats_one(project: Project) -> None:
+    _, report = explore(project, *RECOVER, "--faults", "crash")
     rules = [finding["rule"] for finding in report["findings"]]
     assert rules == ["redis:HSET:task:*#1 kill-client", "redis:HSET:task:*#2 kill-client"]
     code, output, _ = project.replay(report["findings"][1])

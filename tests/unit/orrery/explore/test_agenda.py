@@ -218,3 +218,10 @@ def test_a_request_that_follows_the_end_of_a_silence_is_no_retry():
     requests = request("redis:GET:a", ("silence",), fault="silence"), request("redis:GET:a", ("silence",), time=30.1)
     rerun = rerun_of(ScriptedRunner(failing(*requests, errors=[], status="hang", ended=30.0)), baseline)
     assert (rerun.waits_without_limit, rerun.is_warning) == (True, True)
+
+
+def test_a_test_without_trials_in_the_suite_is_planned_from_its_run_alone():
+    agenda = Agenda(Exploration(command=[]), replace(SETTINGS, kinds=frozenset({"drop-response"})))
+    agenda.add_test(TARGET, passing(request("redis:GET:marker", ["error"])))
+    agenda.add_baseline(agenda.take(), Baseline(TARGET, PASSES, forks=True))
+    assert isinstance(agenda.take(), TrialTask)
