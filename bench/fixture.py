@@ -1,4 +1,4 @@
-"""Measures how long the test fixture takes to start, reset and close a cluster with the small profile.
+"""Measures how long the test fixture takes to start, reset and close a small cluster, and to advance its clock.
 
     python -m bench.fixture [--services kv,cache] [--rounds 5]
 
@@ -10,6 +10,7 @@ median misses its goal.
 
 import argparse
 import json
+import socket
 import statistics
 import subprocess
 import sys
@@ -17,6 +18,7 @@ import tempfile
 import time
 from collections import defaultdict
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from bench.report import print_table
 from cluster.deployment.catalog import default_services
@@ -52,9 +54,28 @@ def measure(services: str | None, rounds: int, project_dir: str | None = None) -
                 start_s = time.perf_counter()
                 cluster.reset()
                 seconds["reset"].append(time.perf_counter() - start_s)
+            if "REDIS_URL" in cluster.env:
+                seconds["first advance_clock after a reset"].append(time_expiry(cluster))
+                seconds["later advance_clock"].append(time_expiry(cluster))
             start_s = time.perf_counter()
         seconds["close"].append(time.perf_counter() - start_s)
     return seconds
+
+
+def time_expiry(cluster: Cluster) -> float:
+    """Returns the seconds of an advance by 15 minutes that expires a key."""
+    url = urlsplit(cluster.env["REDIS_URL"])
+    with socket.create_connection((url.hostname, url.port)) as connection:
+        connection.sendall(b"SET session alice EX 900\r\n")
+        stored = connection.recv(100)
+        start_s = time.perf_counter()
+        cluster.advance_clock("15m")
+        elapsed_s = time.perf_counter() - start_s
+        connection.sendall(b"EXISTS session\r\n")
+        remaining = connection.recv(100)
+    if (stored, remaining) != (b"+OK\r\n", b":0\r\n"):
+        raise RuntimeError("the key was not stored, or has not expired")
+    return elapsed_s
 
 
 def compare_with_release(rounds: int) -> bool:

@@ -22,7 +22,7 @@ bench-cache: ## compare the cache with redis-server (needs redis-server)
 bench-console: ## measure the console's pages with a million keys and records, and 100,000 objects (needs chromium)
 bench-documents: $(if $(ITEMS),,dynalite-peer) ## compare the documents service with dynalite, or measure its memory (ITEMS=5000000)
 bench-explore: shop-packages ## measure the overhead of one rerun of orrery explore, and compare its time to find the bugs of the shop with release 0.5
-bench-fixture: ## measure how long the test fixture takes to start and to reset a cluster
+bench-fixture: ## measure how long the test fixture takes to start and reset a cluster, and to advance its clock
 bench-gateway: clients ## compare one gateway process with other proxies (needs wrk, nginx, haproxy, h2load)
 bench-gateway-faults: ## plot request outcomes while servers behind the gateway fail; writes to build/
 bench-graph: ## measure a two-hop query on property graphs with 20,000 and 200,000 edges
