@@ -3,6 +3,7 @@
 import base64
 import json
 import socket
+import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
@@ -12,6 +13,9 @@ import botocore.config
 import botocore.session
 import hiredis
 import urllib3
+
+from runtime.clock_offset import DELIVERY_WAIT_S_MAX
+from tests.conformance.clock.application import Application
 
 TIMEOUT_S = 60
 
@@ -59,13 +63,26 @@ class Redis:
 class Apis:
     """The APIs of one cluster."""
 
+    application: Application
+    """The server to which the cluster sends requests. A test that needs it sets it."""
+
     def __init__(self, env: Mapping[str, str]) -> None:
         self.env = env
+        self._clients: dict[str, Any] = {}
         self._session = botocore.session.Session()
 
     def clock(self, body: object = None) -> urllib3.BaseHTTPResponse:
         method = "GET" if body is None else "POST"
         return request(method, f"{self.env['ORRERY_FAULTS_URL']}/clock", body, self.env["ORRERY_FAULTS_TOKEN"])
+
+    def advance(self, seconds: float) -> None:
+        """Advances the clock. If that has reached the limit on its wait for deliveries, waits for them again."""
+        for step_s in (seconds, 0, 0, 0):
+            start_s = time.monotonic()
+            response = self.clock({"advance": step_s, "yes": True})
+            assert response.status == 200, response.data
+            if time.monotonic() - start_s < DELIVERY_WAIT_S_MAX:
+                return
 
     def now_s(self) -> float:
         return float(self.clock().json()["now"])
@@ -81,9 +98,15 @@ class Apis:
             connection.close()
 
     def aws(self, service: str) -> Any:
+        if service not in self._clients:
+            self._clients[service] = self._create_client(service)
+        return self._clients[service]
+
+    def _create_client(self, service: str) -> Any:
+        variable = f"AWS_ENDPOINT_URL_{service.upper()}".replace("DYNAMODBSTREAMS", "DYNAMODB_STREAMS")
         return self._session.create_client(
             service,
-            endpoint_url=self.env.get(f"AWS_ENDPOINT_URL_{service.upper()}") or self.env["AWS_ENDPOINT_URL"],
+            endpoint_url=self.env.get(variable) or self.env["AWS_ENDPOINT_URL"],
             region_name=self.env["AWS_REGION"],
             aws_access_key_id=self.env["AWS_ACCESS_KEY_ID"],
             aws_secret_access_key=self.env["AWS_SECRET_ACCESS_KEY"],
@@ -114,20 +137,6 @@ class Apis:
             Target={"Arn": arn, "RoleArn": "arn:aws:iam::000000000000:role/scheduler", "Input": name},
         )
 
-    def put_expiring_item(self, table: str, ttl_s: int) -> Any:
-        """Creates a table with one item, and returns the client."""
-        dynamodb = self.aws("dynamodb")
-        dynamodb.create_table(
-            TableName=table,
-            KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
-            AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
-            BillingMode="PAY_PER_REQUEST",
-        )
-        dynamodb.get_waiter("table_exists").wait(TableName=table, WaiterConfig={"Delay": 1})
-        dynamodb.update_time_to_live(TableName=table, TimeToLiveSpecification={"Enabled": True, "AttributeName": "at"})
-        dynamodb.put_item(TableName=table, Item={"id": {"S": "a"}, "at": {"N": str(int(self.now_s()) + ttl_s)}})
-        return dynamodb
-
     def consul(self, method: str, path: str, body: object = None) -> Any:
         return call(method, f"{self.env['CONSUL_HTTP_ADDR']}/v1/{path}", body)
 
@@ -143,6 +152,11 @@ class Queue:
 
     def send(self, body: str, **options: object) -> None:
         self.sqs.send_message(QueueUrl=self.url, MessageBody=body, **options)
+
+    def count(self) -> int:
+        """Returns the number of visible messages."""
+        described = self.sqs.get_queue_attributes(QueueUrl=self.url, AttributeNames=["ApproximateNumberOfMessages"])
+        return int(described["Attributes"]["ApproximateNumberOfMessages"])
 
     def receive(self) -> list[str]:
         """Returns the bodies of all visible messages, without waiting."""
