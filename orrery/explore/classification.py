@@ -21,6 +21,7 @@ from orrery.explore.planning import (
     action_of,
     hints_of,
     is_attempted_write,
+    is_same_request,
     outlasts_expiry,
 )
 from orrery.explore.results import FINDING_OUTCOMES, RunOutcome
@@ -52,7 +53,9 @@ class Verdict(NamedTuple):
     doubt: str = ""
 
 
-def classify(rule: Rule, run: Observation, baseline: Observation, skipped_s: float = 0.0) -> Verdict:
+def classify(
+    rule: Rule, run: Observation, baseline: Observation, skipped_s: float = 0.0, *, has_http_option: bool = False
+) -> Verdict:
     """Returns the verdict for a run under `rule`. `baseline` is a run of the same test without faults."""
     if not run.hits:
         return Verdict("flaky" if run.status in ("failed", "hang") else "not-reached")
@@ -63,6 +66,8 @@ def classify(rule: Rule, run: Observation, baseline: Observation, skipped_s: flo
     verdict = _judge(evidence)
     if verdict.outcome in FINDING_OUTCOMES and not verdict.waits_without_limit and _may_have_surfaced(evidence):
         verdict = Verdict("suspicion", doubt=MAY_HAVE_SURFACED)
+    if has_http_option and run.failure is None and _repeats_http_write(evidence):
+        verdict = Verdict("wrong-result")
     return verdict._replace(was_retried=evidence.was_retried, was_applied_twice=evidence.was_applied_twice)
 
 
@@ -71,6 +76,14 @@ def has_time_limit(rule: Rule, baseline: Observation) -> bool:
     position = find_faulted_position(rule, baseline)
     has_own_timeout = position is not None and bool(hints_of(baseline.requests[position]).block_s)
     return has_own_timeout or baseline.limits_duration
+
+
+def _repeats_http_write(evidence: Evidence) -> bool:
+    """Returns whether a delivered POST or PATCH without an idempotency key was repeated (RFC 9110, 9.2.2)."""
+    if evidence.faulted.protocol != "http" or not evidence.was_applied_twice:
+        return False
+    usual_count = sum(is_same_request(entry, evidence.usual) for entry in evidence.baseline.requests)
+    return usual_count < POLLS_MIN  # The number of a loop's requests can vary without a retry.
 
 
 def _judge(evidence: Evidence) -> Verdict:

@@ -72,7 +72,7 @@ def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Tri
         if verdict.outcome in ("tolerated", "surfaced"):
             return _describe_rerun(settings, baseline, rule, run, verdict)
     run = _run(runner, baseline, rule, patience_s)
-    verdict = classify(rule, run, baseline.run)
+    verdict = classify(rule, run, baseline.run, has_http_option=settings.has_http_option)
     is_predicted = verdict.outcome == "hang" and _loses_awaited_element(baseline, rule)
     needs_confirmation = verdict.outcome in FINDING_OUTCOMES and not is_predicted
     if needs_confirmation and not _is_confirmed(runner, settings, baseline, rule, verdict, confirmations):
@@ -139,7 +139,8 @@ def _is_confirmed(
         patience_s *= KNOWN_HANG_FACTOR
     for _ in range(confirmations):
         repeat = _run(runner, baseline, rule, patience_s)
-        if classify(rule, repeat, baseline.run).outcome != verdict.outcome:
+        repeated = classify(rule, repeat, baseline.run, has_http_option=settings.has_http_option)
+        if repeated.outcome != verdict.outcome:
             return False
     return True
 
@@ -167,6 +168,8 @@ def _describe_rerun(settings: Settings, baseline: Baseline, rule: Rule, run: Obs
         rerun.message = failure.message
         rerun.location = failure.location
         rerun.output = failure.output if is_reported else ""
+    elif rerun.is_finding:
+        rerun.message = "the test passes, but the server got the request twice without an idempotency key"
     if is_reported:
         rerun.requests = requests_around_fault(run.requests)
     return rerun

@@ -34,3 +34,7 @@ class Settings:
     def baseline_s_max(self) -> float:
         """The time limit of a test whose normal duration is not known yet."""
         return max(BASELINE_LIMIT_FACTOR * self.hang_after_s, BASELINE_S_MIN)
+
+    @property
+    def has_http_option(self) -> bool:
+        return bool(self.cluster_options.get("http"))

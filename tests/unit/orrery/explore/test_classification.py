@@ -49,6 +49,23 @@ def test_a_runner_that_hides_handled_errors_needs_a_repeated_write_for_a_finding
     assert outcome("partial", write(fault="partial")) == "wrong-result"
 
 
+@pytest.mark.parametrize(
+    ("name", "has_http_option", "is_idempotent", "usual_count", "outcome"),
+    [
+        ("http:POST:/charges", True, False, 1, "wrong-result"),
+        ("http:POST:/charges", True, True, 1, "tolerated"),
+        ("http:POST:/charges", True, False, 3, "tolerated"),
+        ("http:POST:/charges", False, False, 1, "tolerated"),
+        ("redis:INCR:charges", True, False, 1, "tolerated"),
+    ],
+)
+def test_a_repeated_post_is_a_finding_in_a_passing_test(name, has_http_option, is_idempotent, usual_count, outcome):
+    usual = [request(name, is_idempotent=is_idempotent)] * usual_count
+    run = passing(request(name, is_idempotent=is_idempotent, fault="drop-response"), *usual)
+    rule = Rule.parse(f"{name}#1 drop-response")
+    assert classify(rule, run, passing(*usual), has_http_option=has_http_option).outcome == outcome
+
+
 def test_repeating_the_failed_part_of_a_batch_applies_nothing_twice():
     assert verdict("partial", passing(write(fault="partial"), write()))[:3] == ("tolerated", True, False)
 
