@@ -10,6 +10,8 @@ Messages are lines of JSON. The plugin sends these events, and waits for a respo
     time-limit     pytest-timeout has a limit for the test, or the test asserts one.
     body-start*    the fixtures are ready. Rules take effect. The response can ask for an experiment with one call.
     experiment*    a step of that experiment; see `orrery.explore.interruptions.experiment`.
+    origin         under a rule that names a function, a socket's sender has changed.
+    sender*        the function that the rule names is about to send for the first time. The rule takes effect.
     thread-error   an exception has ended a thread.
     body-end*      the test's function has returned or raised. Rules end.
     failure, skip  a phase of the test has failed, or was skipped.

@@ -6,14 +6,15 @@ request that the client has not recovered from. Any other failure is a suspicion
 
 import re
 from collections import Counter
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from cluster.pipeline.faults.rule import DELAY_KINDS, OUTAGE, SILENCE, Rule
 from orrery.explore.command_output import reports_failed_assertion
 from orrery.explore.error_matching import is_caused_by_fault, mentions_error_of, mentions_fault
-from orrery.explore.evidence import Evidence, accumulates, find_faulted_position
+from orrery.explore.evidence import Evidence, accumulates, find_faulted_position, has_missed_sender
 from orrery.explore.interruptions.points import find_positions
-from orrery.explore.observation import Failure, Observation
+from orrery.explore.observation import ErrorText, Failure, Observation
 from orrery.explore.planning import (
     DELAY_S_MAX,
     FAILURE_KINDS,
@@ -51,6 +52,7 @@ class Verdict(NamedTuple):
     was_applied_twice: bool = False
     waits_without_limit: bool = False
     doubt: str = ""
+    has_lost_thread: bool = False
 
 
 def classify(
@@ -59,6 +61,8 @@ def classify(
     """Returns the verdict for a run under `rule`. `baseline` is a run of the same test without faults."""
     if not run.hits:
         return Verdict("flaky" if run.status in ("failed", "hang") else "not-reached")
+    if has_missed_sender(rule, run):
+        return Verdict("not-reached")
     faulted = next((entry for entry in run.requests if entry.fault), None)
     if faulted is None:
         return Verdict("tolerated") if run.failure is None else Verdict("suspicion", doubt=NOT_IN_LOG)
@@ -90,8 +94,11 @@ def _judge(evidence: Evidence) -> Verdict:
     failure = evidence.run.failure
     if failure is None:
         return Verdict("tolerated")
-    if any(is_caused_by_fault(error, evidence.rule.kind, evidence.faulted) for error in evidence.run.thread_errors):
+    if _includes_fault(evidence, evidence.run.thread_errors):
         return Verdict("surfaced")
+    if _includes_fault(evidence, evidence.run.application_thread_errors):
+        # No caller gets the error of a thread that the application has started.
+        return Verdict("hang", has_lost_thread=True) if evidence.run.status == "hang" else Verdict("surfaced")
     if evidence.run.status == "hang":
         return _judge_hang(evidence)
     if _has_surfaced(evidence, failure):
@@ -170,7 +177,11 @@ def _has_surfaced(evidence: Evidence, failure: Failure) -> bool:
     # A retry inside an `except` block has the transport error as its context, but its own rejection is the result.
     if any(mentions_error_of(raised.message, retry) for retry in evidence.rejected_retries):
         return False
-    return any(is_caused_by_fault(error, kind, evidence.faulted) for error in failure.errors)
+    return _includes_fault(evidence, failure.errors)
+
+
+def _includes_fault(evidence: Evidence, errors: Iterable[ErrorText]) -> bool:
+    return any(is_caused_by_fault(error, evidence.rule.kind, evidence.faulted) for error in errors)
 
 
 def _may_have_surfaced(evidence: Evidence) -> bool:
@@ -183,10 +194,9 @@ def _may_have_surfaced(evidence: Evidence) -> bool:
 
 
 def _was_logged(evidence: Evidence, failure: Failure) -> bool:
-    kind = evidence.rule.kind
-    if any(is_caused_by_fault(error, kind, evidence.faulted) for error in failure.logged):
+    if _includes_fault(evidence, failure.logged):
         return True
-    return mentions_fault(evidence.new_output, kind, evidence.faulted)
+    return mentions_fault(evidence.new_output, evidence.rule.kind, evidence.faulted)
 
 
 def _is_assertion(failure: Failure) -> bool:

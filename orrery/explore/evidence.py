@@ -1,6 +1,6 @@
 """The facts that the request log gives about a run with a fault."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -11,6 +11,7 @@ from orrery.explore.observation import Observation
 from orrery.explore.planning import (
     FAILURE_KINDS,
     find_matches,
+    find_matches_of_sender,
     hints_of,
     is_applied_write,
     is_attempted_write,
@@ -27,8 +28,18 @@ BACKOFF_FACTOR_MAX = 3
 
 def find_faulted_position(rule: Rule, baseline: Observation) -> int | None:
     """Returns the position of the request that a rule would select in a run without faults."""
-    matches = find_matches(rule.pattern, rule.kind, baseline.requests)
+    if rule.sender:
+        matches = find_matches_of_sender(rule.pattern, rule.kind, baseline, rule.sender)
+    else:
+        matches = find_matches(rule.pattern, rule.kind, baseline.requests)
     return matches[rule.nth - 1] if 0 < rule.nth <= len(matches) else None
+
+
+def has_missed_sender(rule: Rule, run: Observation) -> bool:
+    """Returns whether the function that a rule names got no fault, as when another thread takes its connection."""
+    if not rule.sender:
+        return False
+    return not any(entry.fault and run.is_sent_by(at, rule.sender) for at, entry in enumerate(run.requests))
 
 
 def accumulates(entry: LogEntry) -> bool:
@@ -144,18 +155,35 @@ class Evidence:
     @cached_property
     def _retries(self) -> list[LogEntry]:
         """The later requests that equal the faulted one, unless the test also sends as many without faults."""
-        equal = [entry for entry in self._later if is_same_request(entry, self.faulted)]
+        later = range(self._position + 1, len(self.run.requests))
+        equal = [self.run.requests[at] for at in later if self._is_repeat(self.run, at, self._position)]
         usual_position = find_faulted_position(self.rule, self.baseline)
         if usual_position is None:
             return equal
         # The test may have failed before it sent all of its usual requests, so shorter spans are also compared.
         # Reads may precede a retry: those of another thread, or of a transaction that starts again.
         for ends_span in (is_significant, is_applied_write, lambda _: False):
-            count = _count_repeats(self.run.requests, self._position, ends_span)
-            usual_count = _count_repeats(self.baseline.requests, usual_position, ends_span)
+            count = self._count_repeats(self.run, self._position, ends_span)
+            usual_count = self._count_repeats(self.baseline, usual_position, ends_span)
             if count > usual_count:
                 return equal
         return []
+
+    def _is_repeat(self, run: Observation, position: int, first_position: int) -> bool:
+        """Returns whether a request equals an earlier one. Another sender's run of a shared script does not."""
+        if self.rule.sender and not run.is_sent_by(position, self.rule.sender):
+            return False
+        return is_same_request(run.requests[position], run.requests[first_position])
+
+    def _count_repeats(self, run: Observation, position: int, ends_span: Callable[[LogEntry], bool]) -> int:
+        """Returns the number of a request's repetitions before the first other request for which `ends_span` holds."""
+        count = 0
+        for later in range(position + 1, len(run.requests)):
+            if self._is_repeat(run, later, position):
+                count += 1
+            elif ends_span(run.requests[later]):
+                break
+        return count
 
     def _repeats_write(self, entry: LogEntry) -> bool:
         if self.faulted.operation == "COMMIT" and not set(entry.resources).isdisjoint(self.faulted.resources):
@@ -168,14 +196,3 @@ def _may_access(entry: LogEntry, resources: set[str]) -> bool:
     if not resources or not entry.resources:
         return True
     return not resources.isdisjoint(entry.resources)
-
-
-def _count_repeats(requests: Sequence[LogEntry], position: int, ends_span: Callable[[LogEntry], bool]) -> int:
-    """Returns the number of a request's repetitions before the first other request for which `ends_span` is true."""
-    count = 0
-    for entry in requests[position + 1 :]:
-        if is_same_request(entry, requests[position]):
-            count += 1
-        elif ends_span(entry):
-            break
-    return count

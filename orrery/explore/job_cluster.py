@@ -118,7 +118,7 @@ class JobCluster:
         self._controller.request("watch_command", pid=pid)
 
     def start_recording(self, rule: str) -> None:
-        """Records the requests from now on, and adds a rule unless it is empty."""
+        """Records the requests from now on, and adds a rule unless it is empty or names a sender."""
         self._nodes = local_nodes(self.data_dir)
         self._entries = []
         for node in self._nodes:
@@ -126,12 +126,20 @@ class JobCluster:
                 node.skip(_LEASE)
         self._rule = Rule.parse(rule) if rule else None
         self._rule_id = ""
-        if rule:
-            with suppress(OperatorError):  # Without the nodes that it needs, the rule is not reached.
-                added = FaultClient(self._nodes).add(NewRule(rule))
-                self._rule_id = added.rules[0].id
+        if self._rule is not None and not self._rule.sender:
+            self._add_rule(rule)
         self._record_from_wall_s = time.time()
         self._last_read_s = time.monotonic()
+
+    def add_rule_for_port(self, port: int) -> None:
+        """Adds the recording's rule for the connection on which its sender is about to send."""
+        if self._rule is not None and not self._rule_id:
+            self._add_rule(self._rule.for_port(port))
+
+    def _add_rule(self, rule: str) -> None:
+        with suppress(OperatorError):  # Without the nodes that it needs, the rule is not reached.
+            added = FaultClient(self._nodes).add(NewRule(rule))
+            self._rule_id = added.rules[0].id
 
     def poll(self) -> None:
         """Reads the logs from time to time, so that the nodes overwrite no entries."""
@@ -219,7 +227,7 @@ class JobCluster:
             if kind == rule.kind and rule.pattern.matches(entry.protocol, entry.operation, entry.resources):
                 candidates.add(position)
         matches = find_matches(rule.pattern, rule.kind, entries)
-        if not 0 < rule.nth <= len(matches):
+        if rule.sender or not 0 < rule.nth <= len(matches):
             return candidates
         nth_position = matches[rule.nth - 1]
         if nth_position not in candidates:

@@ -53,7 +53,7 @@ def find_kill_points(run: Observation, other: Observation | None, kinds: Collect
         after_shape = after.shape if after else ""
         if (before_shape, after_shape) not in points:
             points[before_shape, after_shape] = KillPoint(
-                rule=format_rule(run.requests, victim.position, victim.resource, kind, 0.0),
+                rule=format_rule(run, victim.position, victim.resource, kind, 0.0),
                 interruption=Interruption("crash", before.label if before else "", after.label if after else ""),
                 combination=(run.requests[victim.position].protocol, before_shape, after_shape, kind),
                 caller=run.callers.get(victim.position),

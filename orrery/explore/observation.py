@@ -33,6 +33,8 @@ class Caller:
     """The qualified name, such as `Worker.claim`."""
     location: str
     """The `PATH:LINE` in that function."""
+    outer_function: str = field(default="", compare=False)
+    """The application's function that has called `function`, or empty."""
 
 
 class CallRecord(msgspec.Struct, array_like=True):
@@ -83,6 +85,9 @@ class Observation:
     status: Status = "passed"
     failure: Failure | None = None
     thread_errors: list[ErrorText] = field(default_factory=list)
+    """The errors that have ended threads and tasks, except for `application_thread_errors`."""
+    application_thread_errors: list[ErrorText] = field(default_factory=list)
+    """The errors that have ended the threads that the application has started itself."""
     requests: list[LogEntry] = field(default_factory=list)
     """The requests of the test's body, in the order of their arrival."""
     own_requests: frozenset[int] = frozenset()
@@ -90,7 +95,10 @@ class Observation:
     direct_requests: frozenset[int] = frozenset()
     """The positions of those whose response the client library returns to the test function itself."""
     callers: dict[int, Caller] = field(default_factory=dict)
-    """The known callers of the application's requests, by position. Only baselines under pytest have them."""
+    """The known callers of the application's requests, by position.
+
+    They are recorded under pytest, in baselines and under a rule that names a sender.
+    """
     calls: list[CallRecord] = field(default_factory=list)
     """The test's calls in the order of their ends. Only baselines under pytest have them."""
     has_unknown_calls: bool = False
@@ -111,3 +119,8 @@ class Observation:
     """The output of a command that is not pytest."""
     exit_message: str = ""
     """The description of such a command's exit, if it has failed."""
+
+    def is_sent_by(self, position: int, function: str) -> bool:
+        """Returns whether a function has sent a request, directly or through one other function."""
+        caller = self.callers.get(position)
+        return caller is not None and function in (caller.function, caller.outer_function)

@@ -44,6 +44,7 @@ _CONNECTION_KINDS = frozenset({DROP_REQUEST, DROP_RESPONSE, *UNLIMITED_KINDS})
 _CALLER_KINDS = frozenset({"partial", "stale"})
 """The faults that a correct client library passes on to its caller."""
 ACKNOWLEDGEMENTS = frozenset({"OffsetCommit", "DeleteMessage", "DeleteMessageBatch", "XACK"})
+_SCRIPT_OPERATIONS = frozenset({"EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO", "FCALL", "FCALL_RO"})
 _NO_HINTS = FaultHints(kinds=[], worthwhile_kinds=[], is_applied=False, is_idempotent=True, expiry_s=0.0)
 
 
@@ -53,6 +54,8 @@ class _Candidate(NamedTuple):
     position: int
     resource: str
     """The pattern of its first resource."""
+    sender: str
+    """The function that distinguishes it from other runs of the same script, or empty."""
 
 
 def hints_of(entry: LogEntry) -> FaultHints:
@@ -127,10 +130,10 @@ def _group_requests(run: Observation, other: Observation | None) -> tuple[list[l
     candidates = _find_candidates(run, other)
     # A shape is a request's protocol, operation and resource without numbers. It is a loop if it has many resources.
     resources_by_shape = defaultdict[tuple[str, str, str], set[str]](set)
-    for position, resource in candidates:
+    for position, resource, _ in candidates:
         entry = run.requests[position]
         resources_by_shape[entry.protocol, entry.operation, without_numbers(resource)].add(resource)
-    groups: dict[tuple[str, str, str, Caller | None], list[_Candidate]] = {}
+    groups: dict[tuple[str, str, str, Caller | None, str], list[_Candidate]] = {}
     group_counts = Counter[str]()
     truncated = set()
     for candidate in candidates:
@@ -141,7 +144,7 @@ def _group_requests(run: Observation, other: Observation | None) -> tuple[list[l
         name = loop_name if is_loop else candidate.resource
         # Two lines can send writes that differ only in their values, as a queue's claim and its completion do.
         writer = run.callers.get(candidate.position) if is_attempted_write(entry) else None
-        key = operation, name, hints_of(entry).identity, writer
+        key = operation, name, hints_of(entry).identity, writer, candidate.sender
         if key in groups:
             groups[key].append(candidate)
         elif group_counts[operation] < RESOURCES_PER_OPERATION_MAX:
@@ -166,7 +169,38 @@ def _find_candidates(run: Observation, other: Observation | None) -> list[_Candi
     from_application = [position for position in positions if position not in run.own_requests]
     if any(is_significant(run.requests[position]) for position in from_application):
         positions = from_application
-    return [_Candidate(position, resource_pattern(run.requests[position], names)) for position in positions]
+    senders = _find_senders_of_shared_scripts(run, positions)
+    candidates = []
+    for position in positions:
+        resource = resource_pattern(run.requests[position], names)
+        candidates.append(_Candidate(position, resource, senders.get(position, "")))
+    return candidates
+
+
+def _find_senders_of_shared_scripts(run: Observation, positions: Sequence[int]) -> dict[int, str]:
+    """Returns the function that runs each script, if another function runs the same script on the same keys.
+
+    The arguments of one script can select different operations. A helper that has several callers stands for them.
+    """
+    scripts = {}
+    outer_functions = defaultdict[str, set[str]](set)
+    for position in positions:
+        caller = run.callers.get(position)
+        if caller is not None and run.requests[position].operation in _SCRIPT_OPERATIONS:
+            scripts[position] = caller
+            outer_functions[caller.function].add(caller.outer_function)
+    runs_by_script = defaultdict[tuple[str, ...], dict[int, str]](dict)
+    for position, caller in scripts.items():
+        sender = caller.function
+        if caller.outer_function and len(outer_functions[caller.function]) > 1:
+            sender = caller.outer_function
+        entry = run.requests[position]
+        runs_by_script[*action_of(entry), *entry.resources][position] = sender
+    senders: dict[int, str] = {}
+    for runs in runs_by_script.values():
+        if len(set(runs.values())) > 1:
+            senders.update(runs)
+    return senders
 
 
 def _choose_faults(
@@ -187,7 +221,7 @@ def _choose_faults(
 
 
 def _make_trial(test: str, run: Observation, candidate: _Candidate, kind: str) -> Trial:
-    position, resource = candidate
+    position, resource, sender = candidate
     entry = run.requests[position]
     delay_s = 0.0
     wait_s = 0.0
@@ -201,7 +235,7 @@ def _make_trial(test: str, run: Observation, candidate: _Candidate, kind: str) -
         combination = entry.protocol, "", scope, kind
     return Trial(
         test=test,
-        rule=format_rule(run.requests, position, resource, kind, delay_s),
+        rule=format_rule(run, position, resource, kind, delay_s, sender),
         combination=combination,
         is_write=entry.access == "write",
         delay_s=delay_s,
@@ -244,17 +278,40 @@ def _choose_stage(run: Observation, position: int, kind: str, wait_s: float) -> 
     return Stage.OTHER_FAULT if kind in FAILURE_KINDS else Stage.KNOWN_HAZARD
 
 
-def format_rule(requests: Sequence[LogEntry], position: int, resource: str, kind: str, delay_s: float) -> str:
-    """Returns the rule that injects the fault `kind` into the request at `position`."""
-    entry = requests[position]
+def format_rule(run: Observation, position: int, resource: str, kind: str, delay_s: float, sender: str = "") -> str:
+    """Returns the rule that injects the fault `kind` into the request at `position`.
+
+    After another function's requests, it counts from the first of `sender`, so that polls cannot shift it.
+    """
+    entry = run.requests[position]
     # A colon would end the operation's part of the rule.
     operation = escape_resource(entry.operation).replace(":", "?")
     target = f"{entry.protocol}:{operation}"
     if resource != "*":
         target += f":{resource}"
-    nth = len(find_matches(RequestPattern.parse(target), kind, requests[: position + 1]))
+    pattern = RequestPattern.parse(target)
+    matches = find_matches(pattern, kind, run.requests[: position + 1])
+    nth = str(len(matches))
+    follows_another_sender = bool(sender) and not all(run.is_sent_by(match, sender) for match in matches)
+    if follows_another_sender and kind != OUTAGE:  # An outage also affects the other connections.
+        matches = find_matches_of_sender(pattern, kind, run, sender)
+        if position in matches:
+            nth = f"{matches.index(position) + 1}@{sender}"
     rule = f"{target}#{nth} {kind}"
     return f"{rule}={delay_s:g}s" if delay_s else rule
+
+
+def find_matches_of_sender(pattern: RequestPattern, kind: str, run: Observation, sender: str) -> list[int]:
+    """Returns the positions that `#NTH@SENDER` counts: those from the sender's first request on, on its connection."""
+    matches = find_matches(pattern, kind, run.requests)
+    sent = [position for position in run.callers if run.is_sent_by(position, sender)]
+    if sent and run.requests[sent[0]].code == "NOSCRIPT":  # In another run, another thread may load the script first.
+        sent = [position for position in sent if position in matches and run.requests[position].code != "NOSCRIPT"]
+    if not sent:
+        return []
+    first = sent[0]
+    connection = run.requests[first].connection
+    return [position for position in matches if position >= first and run.requests[position].connection == connection]
 
 
 def find_matches(pattern: RequestPattern, kind: str, requests: Sequence[LogEntry]) -> list[int]:

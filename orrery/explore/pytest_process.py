@@ -14,6 +14,7 @@ from typing import Protocol
 
 import msgspec
 
+from cluster.pipeline.faults.rule import Rule
 from orrery.explore.channel import Message, PluginConnection, PluginListener
 from orrery.explore.command_output import failure_of_command, failure_of_hang
 from orrery.explore.command_process import CommandProcess, describe_exit
@@ -44,6 +45,7 @@ class Sender(msgspec.Struct, array_like=True):
     is_direct: bool
     function: str = ""
     location: str = ""
+    outer_function: str = ""
 
 
 class Origin(msgspec.Struct, array_like=True):
@@ -98,6 +100,8 @@ class PytestProcess:
         self._lasting_processes: set[tuple[int, str]] = set()
         """The command's processes after the collection, which outlast the runs."""
         self._experiment: CallObserver | None = None
+        self._origins: list[Origin] = []
+        """The origins that the current test has reported one by one. A test that hangs sends no `body-end`."""
         self.tests: frozenset[str] = frozenset()
         self.can_fork = False
         self.is_usable = True
@@ -139,6 +143,7 @@ class PytestProcess:
     def observe(self, rule: str, limit_s: float, experiment: CallObserver | None = None) -> Observation:
         """Follows the next test, with a rule for its body unless `rule` is empty."""
         self._experiment = experiment
+        self._origins = []
         run = Observation()
         start_s = time.monotonic()
         is_recording = False
@@ -170,7 +175,7 @@ class PytestProcess:
             code = self._process.wait(POLL_S)
             self._fail(run, "pytest has stopped" if code is None else f"pytest {describe_exit(code)}")
         if is_recording:
-            self._end_body(run, _Trace())
+            self._end_body(run, _Trace(self._origins))
         run.duration_s = time.monotonic() - start_s
         if self._forks and self.is_usable:  # A daemon of the test would disturb the next runs.
             self._process.end_processes_except(self._lasting_processes)
@@ -225,16 +230,25 @@ class PytestProcess:
                 run.limits_duration = True
             case "body-start":
                 self._cluster.start_recording(rule)
-                self._respond(experiment=self._experiment.instruction() if self._experiment else None)
+                instruction = self._experiment.instruction() if self._experiment else None
+                sender = Rule.parse(rule).sender if rule else ""
+                self._respond(experiment=instruction, sender=sender)
                 return True
+            case "origin":
+                self._origins.append(msgspec.convert(message["origin"], Origin))
+            case "sender":
+                if is_recording:
+                    self._cluster.add_rule_for_port(message["port"])
+                self._respond(ok=True)
             case "body-end":
                 self._end_body(run, msgspec.convert(message, _Trace))
                 self._respond(ok=True)
                 return False
             case "thread-error" | "tasks":
+                errors = run.application_thread_errors if message.get("is_of_application") else run.thread_errors
                 for error in msgspec.convert(message["errors"], list[ErrorText]):
-                    if len(run.thread_errors) < THREAD_ERRORS_MAX and error not in run.thread_errors:
-                        run.thread_errors.append(error)
+                    if len(errors) < THREAD_ERRORS_MAX and error not in errors:
+                        errors.append(error)
             case "failure" if run.failure is None:
                 run.failure = msgspec.convert(message["failure"], Failure)
                 run.status = "failed"
@@ -367,6 +381,6 @@ def attribute_requests(run: Observation, origins: Sequence[Origin]) -> None:
         if sender.is_direct and (sender.is_own or entry.protocol in _SDK_PROTOCOLS):
             direct.add(position)
         if sender.function:
-            run.callers[position] = Caller(sender.function, sender.location)
+            run.callers[position] = Caller(sender.function, sender.location, sender.outer_function)
     run.own_requests = frozenset(own)
     run.direct_requests = frozenset(direct)

@@ -11,7 +11,7 @@ from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.outcomes import RECEIVED
 from orrery.explore.classification import Verdict, classify, has_time_limit
 from orrery.explore.command_output import failure_of_command
-from orrery.explore.evidence import accumulates, find_faulted_position
+from orrery.explore.evidence import accumulates, find_faulted_position, has_missed_sender
 from orrery.explore.job_cluster import JobCluster
 from orrery.explore.observation import Observation, Target
 from orrery.explore.planning import hints_of, is_significant
@@ -26,6 +26,8 @@ KNOWN_HANG_FACTOR = 0.25
 """The part of `--hang-after` that suffices for a hang that has occurred before, or that the requests predict."""
 SILENCE_FACTOR = 2.5
 """The multiple of `--hang-after` for a silence that can be a finding. It lets an SDK's 60 s timeout elapse."""
+SENDER_RETRIES_MAX = 2
+"""The number of further runs after a rule has missed the function that it names."""
 
 _PROTOCOLS_WITH_SHORT_TIMEOUTS = frozenset({"postgres", "redis"})
 """The protocols whose clients by default either give up within seconds, or never."""
@@ -83,6 +85,9 @@ def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Tri
 def _run(runner: Runner, baseline: Baseline, rule: Rule, patience_s: float) -> Observation:
     limit_s = baseline.run.duration_s + rule.delay_s + patience_s
     run = runner.run(baseline.target, rule.text, limit_s, forks=baseline.forks)
+    for _ in range(SENDER_RETRIES_MAX):
+        if has_missed_sender(rule, run):
+            run = runner.run(baseline.target, rule.text, limit_s, forks=baseline.forks)
     if run.status == "hang":  # The end of the rule releases a waiting client, whose next requests are no retries.
         run.requests = [entry for entry in run.requests if entry.time <= run.ended]
     return run
@@ -155,8 +160,12 @@ def _describe_rerun(settings: Settings, baseline: Baseline, rule: Rule, run: Obs
         was_retried=verdict.was_retried,
         was_applied_twice=verdict.was_applied_twice,
         waits_without_limit=verdict.waits_without_limit,
+        has_lost_thread=verdict.has_lost_thread,
         doubt=verdict.doubt,
     )
+    if rule.sender:  # Only an exploration finds the function's connection.
+        options = [*cluster_words(settings.cluster_options), "--faults", rule.kind, "--only", rule.text]
+        rerun.replay = ["orrery", "explore", *options, "--", *baseline.target.command]
     position = find_faulted_position(rule, baseline.run)
     if position is not None and (caller := baseline.run.callers.get(position)):
         rerun.function = caller.function
@@ -168,6 +177,8 @@ def _describe_rerun(settings: Settings, baseline: Baseline, rule: Rule, run: Obs
         rerun.message = failure.message
         rerun.location = failure.location
         rerun.output = failure.output if is_reported else ""
+        if verdict.outcome == "not-reached":  # The agenda lists this message as an omission.
+            rerun.message = f"other functions got the fault that was meant for {rule.sender}"
     elif rerun.is_finding:
         rerun.message = "the test passes, but the server got the request twice without an idempotency key"
     if is_reported:

@@ -62,6 +62,8 @@ class Rerun:
 
     With the outcome `tolerated`, this is a warning.
     """
+    has_lost_thread: bool = False
+    """Whether the test hangs after the fault has ended a thread that the application has started."""
     doubt: str = ""
     """The reason that a suspicion is no finding, such as `the application has logged the error`."""
     function: str = ""

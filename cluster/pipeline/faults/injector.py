@@ -37,6 +37,8 @@ class _ActiveRule:
         self.counter = settings.counter
         """The admin address of the node that numbers the matching requests, or empty if this node does."""
         self.rule = Rule.parse(settings.new.rule)
+        if self.rule.sender and not self.rule.sender.isdecimal():
+            raise ValueError("a rule that names a function needs `orrery explore --only`")
         self.is_numbered = bool(self.rule.nth) or settings.new.seed is not None
         self.added = added
         self.timer: asyncio.TimerHandle | None = None
@@ -53,6 +55,8 @@ class _ActiveRule:
 
     def applies(self, support: FaultSupport, request: ClientRequest) -> bool:
         """Returns whether a request that the pattern selects can get the rule's fault."""
+        if self.rule.sender and not request.connection.endswith(f":{self.rule.sender}"):
+            return False
         if _error_code(self.rule, request) is None:
             return False
         if self.is_numbered:

@@ -68,7 +68,7 @@ SYNTAX = "PROTOCOL:OPERATION[:RESOURCE][#NTH] FAULT[=VALUE]"
 DELAY_S_MAX = 3600.0
 NTH_MAX = 10**9
 
-_NTH = re.compile(r"#([0-9]++)\Z")
+_NTH = re.compile(r"#([0-9]++)(?:@([\w.<>]++))?\Z")
 _CODE = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 _GLOB_CHARACTER = re.compile(r"[*?\[#\s]")
 
@@ -84,6 +84,11 @@ class Rule(NamedTuple):
     code: str = ""
     """The name of the error, or empty for the protocol's default."""
     delay_s: float = 0.0
+    sender: str = ""
+    """The `SENDER` of `#NTH@SENDER`, or empty. A node needs a client's port, and counts only that port's requests.
+
+    In the rules that `orrery explore` reports, it is a function, which stands for the port on which it first sends.
+    """
 
     @property
     def base_kind(self) -> FaultKind:
@@ -111,14 +116,21 @@ class Rule(NamedTuple):
             raise ValueError(f"expected {SYNTAX}, as in 's3:PutObject#1 drop-response'")
         target, fault = words
         nth = 0
+        sender = ""
         if match := _NTH.search(target):
             target = target[: match.start()]
             nth = int(match[1])
+            sender = match[2] or ""
             if not 1 <= nth <= NTH_MAX:
                 raise ValueError(f"#NTH counts from 1, up to {NTH_MAX:,}")
         pattern = RequestPattern.parse(target)
         kind, code, delay_s = _parse_fault(fault)
-        return Rule(" ".join(words), pattern, nth, kind, code, delay_s)
+        return Rule(" ".join(words), pattern, nth, kind, code, delay_s, sender)
+
+    def for_port(self, port: int) -> str:
+        """Returns the text of a rule that has a sender, with a client's port in the sender's place."""
+        target, _, fault = self.text.rpartition(f"@{self.sender} ")
+        return f"{target}@{port} {fault}"
 
 
 def _parse_fault(text: str) -> tuple[FaultKind, str, float]:

@@ -7,7 +7,7 @@ import inspect
 import sys
 import weakref
 from asyncio import BaseEventLoop, current_task  # A test may replace these names in their modules.
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import islice, takewhile
@@ -29,6 +29,7 @@ CHANGES_MAX = 10_000
 FRAMES_MAX = 100
 """The maximum number of frames that are kept of a stack."""
 _FOREIGN_DIRECTORIES = frozenset({"site-packages", "dist-packages", "pytest_plugin", "orrery_explore"})
+_TEST_DIRECTORIES = frozenset({"test", "testing", "tests"})
 _THREAD_ENTRY_POINTS = (("concurrent.futures.thread", "run"), ("threading", "_bootstrap_inner"))
 """The module and name of the methods that run an executor's job and a thread. Their `self` is the job or the thread."""
 _TRANSPORT_PACKAGES = frozenset(
@@ -72,6 +73,8 @@ class Sender(NamedTuple):
     """The innermost function of the application, or empty."""
     location: str = ""
     """The `PATH:LINE` in that function."""
+    outer_function: str = ""
+    """The application's function that has called it, or empty."""
 
 
 class Origin(NamedTuple):
@@ -107,8 +110,11 @@ def files_of_test(item: pytest.Item) -> set[str]:
 
 
 @contextmanager
-def record_origins(item: pytest.Item) -> Iterator[list[Origin]]:
-    """Yields a list that gets each change of a socket's sender. Of native clients, only libpq is seen."""
+def record_origins(item: pytest.Item, on_change: Callable[[Origin], None] | None = None) -> Iterator[list[Origin]]:
+    """Yields a list that gets each change of a socket's sender. Of native clients, only libpq is seen.
+
+    `on_change` is called before the new sender sends.
+    """
     changes: list[Origin] = []
     senders: dict[int, Sender] = {}
     creators: weakref.WeakKeyDictionary[Any, list[_Call]] = weakref.WeakKeyDictionary()
@@ -133,8 +139,7 @@ def record_origins(item: pytest.Item) -> Iterator[list[Origin]]:
         application = list(takewhile(lambda call: not _is_in_test(call, test_files), callers))
         if not application:
             return Sender(is_own=True, is_direct=is_direct)
-        function, location = _locate(application, item.config.rootpath)
-        return Sender(is_direct=is_direct, function=function, location=location)
+        return _locate(application, item.config.rootpath)._replace(is_direct=is_direct)
 
     def record_sender(connection: Any, *_: object, **__: object) -> None:
         if not isinstance(connection, _socket.socket):  # The sockets of gevent and eventlet wrap a native one.
@@ -146,7 +151,10 @@ def record_origins(item: pytest.Item) -> Iterator[list[Origin]]:
         sender = describe_sender() if len(changes) < CHANGES_MAX else Sender()
         if senders.get(port, Sender()) != sender:
             senders[port] = sender
-            changes.append(Origin(port, read_clock(), sender))
+            origin = Origin(port, read_clock(), sender)
+            changes.append(origin)
+            if on_change is not None:
+                on_change(origin)
 
     def record_native_sender(attribute: str, instance: object, _: FrameType) -> None:
         source = attrgetter(attribute)(instance)
@@ -178,6 +186,24 @@ def record_origins(item: pytest.Item) -> Iterator[list[Origin]]:
         yield changes
 
 
+@contextmanager
+def record_application_threads(item: pytest.Item) -> Iterator[weakref.WeakSet[Thread]]:
+    """Yields a set that gets the threads that the project's code starts, except for the tests and their modules."""
+    threads: weakref.WeakSet[Thread] = weakref.WeakSet()
+    test_files = files_of_test(item)
+
+    def record(thread: Thread) -> None:
+        calls = _walk_stack(sys._getframe(), weakref.WeakKeyDictionary())
+        starter = next(call for call in calls if call.package not in CLIENT_PACKAGES)
+        path = path_in_project(starter.code.co_filename, item.config.rootpath)
+        is_test_code = _is_in_test(starter, test_files) or not _TEST_DIRECTORIES.isdisjoint(path.split("/"))
+        if path and not is_test_code:
+            threads.add(thread)
+
+    with observe_calls(Thread, "start", record):
+        yield threads
+
+
 def _package_of(frame: FrameType) -> str:
     module = str(frame.f_globals.get("__name__"))
     return module if module.startswith(_APPLICATION_MODULES) else module.partition(".")[0]
@@ -188,13 +214,15 @@ def _is_in_test(call: _Call, test_files: set[str]) -> bool:
     return file in test_files or file.endswith("/conftest.py")
 
 
-def _locate(calls: list[_Call], root: Path) -> tuple[str, str]:
-    """Returns the function and `PATH:LINE` of the innermost call in the project, or else of the innermost call."""
-    in_project = (call for call in calls if path_in_project(call.code.co_filename, root))
-    _, code, line = next(in_project, calls[0])
+def _locate(calls: list[_Call], root: Path) -> Sender:
+    """Returns the sender for the innermost call in the project, or else for the innermost call."""
+    in_project = [call for call in calls if path_in_project(call.code.co_filename, root)]
+    innermost, *outer = in_project or calls
+    _, code, line = innermost
     _, _, path_in_package = code.co_filename.rpartition("-packages/")
     path = path_in_project(code.co_filename, root) or path_in_package
-    return name_function(code), f"{path}:{line}"
+    outer_function = name_function(outer[0].code) if outer else ""
+    return Sender(function=name_function(code), location=f"{path}:{line}", outer_function=outer_function)
 
 
 def _with_nested_code(code: object) -> Iterator[CodeType]:

@@ -13,7 +13,7 @@ import threading
 import traceback
 import unittest
 import warnings
-from collections.abc import Generator, Iterator
+from collections.abc import Container, Generator, Hashable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from os import getpid  # A test may replace `os.getpid`.
 from typing import Any
@@ -26,7 +26,7 @@ from .connection import STACKS_SIGNAL, Connection
 from .failures import describe_errors, describe_failure
 from .log_checks import mark_logger_mocks
 from .logged_errors import LoggedErrors, record_logged_errors
-from .origins import record_origins
+from .origins import Origin, record_application_threads, record_origins
 from .tasks import inspect_tasks, report_unhandled_task_errors
 from .twin import Experiment
 
@@ -83,11 +83,26 @@ class _Session:
     def _body(self, item: pytest.Item) -> Iterator[None]:
         if _asserts_duration(item):
             self._connection.send("time-limit")
-        instruction = self._connection.call("body-start").get("experiment")
+        response = self._connection.call("body-start")
+        instruction = response.get("experiment")
+        function = response.get("sender")
+        is_awaited = True
         recorder = CallRecorder(item)
         pid = getpid()
+
+        def report_sender(origin: Origin) -> None:
+            nonlocal is_awaited
+            if getpid() != pid:
+                return
+            self._connection.send("origin", origin=origin)
+            if is_awaited and function in (origin.sender.function, origin.sender.outer_function):
+                is_awaited = False
+                self._connection.call("sender", port=origin.port)
+
         with ExitStack() as stack:
-            origins = stack.enter_context(record_origins(item)) if self._records_origins else []
+            origins: list[Origin] = []
+            if self._records_origins or function:
+                origins = stack.enter_context(record_origins(item, report_sender if function else None))
             if self._records_origins and not self._keeps_tracer:
                 stack.enter_context(recorder.recording())
             elif instruction:
@@ -132,6 +147,7 @@ class Exploring(_Session):
         """The directory of the cluster that `orrery.testing.plugin` uses through this object. None outside a fork."""
         self._collection_errors: list[str] = []
         self._logged: LoggedErrors | None = None
+        self._application_threads: Container[threading.Thread] = ()
         self._stacks = os.open(stacks_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
 
     def describe_cluster(self) -> Any:
@@ -230,13 +246,16 @@ class Exploring(_Session):
     def _run_tests(self, items: list[pytest.Item]) -> None:
         for item, next_item in zip(items, [*items[1:], None]):
             self._connection.send("test-start", pid=getpid())
-            with mark_logger_mocks(), record_logged_errors() as self._logged:
+            threads = record_application_threads(item)
+            with mark_logger_mocks(), record_logged_errors() as self._logged, threads as self._application_threads:
                 item.config.hook.pytest_runtest_protocol(item=item, nextitem=next_item)
             self._connection.send("test-end")
 
-    def _report_error(self, error: BaseException) -> None:
+    def _report_error(self, error: BaseException, thread: threading.Thread | None = None) -> None:
         if getpid() == self._body_pid:
-            self._connection.send("thread-error", errors=describe_errors([error]))
+            is_hashable = isinstance(thread, Hashable)
+            is_of_application = is_hashable and thread in self._application_threads
+            self._connection.send("thread-error", errors=describe_errors([error]), is_of_application=is_of_application)
 
     def _report_tasks(self, *_: object) -> None:
         errors, stacks = inspect_tasks()
@@ -250,7 +269,7 @@ class Exploring(_Session):
         def report_thread_error(arguments: Any) -> None:
             if arguments.exc_value is not None:
                 with suppress(Exception):  # pytest's hook must still get the error.
-                    self._report_error(arguments.exc_value)
+                    self._report_error(arguments.exc_value, arguments.thread)
             previous(arguments)
 
         threading.excepthook = report_thread_error

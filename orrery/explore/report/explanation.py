@@ -43,6 +43,10 @@ HANG_AFTER_WRITE = Cause(
     "The write was applied, but the client did not get its result, and now waits for something that does not happen.",
     "Give the wait a timeout, and store the result where the client can read it again.",
 )
+LOST_THREAD = Cause(
+    "The error ended a thread that the application had started, and nothing completes that thread's work.",
+    "Handle the error in the thread: retry the request, or pass the error to those that wait for the thread.",
+)
 WAITS_FOR_RESPONSE = Cause(
     "The client waits for a response with no time limit, or one that is too long. A broken connection can stay open.",
     "Set the client's socket or request timeout, above that of its blocking reads, and handle its expiry.",
@@ -229,6 +233,8 @@ def _find_cause_of_wrong_result(rerun: Rerun, rule: Rule, faulted: LogEntry | No
 
 
 def _find_cause_of_hang(rerun: Rerun, rule: Rule, faulted: LogEntry | None) -> Cause:
+    if rerun.has_lost_thread:
+        return LOST_THREAD
     is_pop = faulted is not None and ("POP" in faulted.operation or "MOVE" in faulted.operation)
     if rerun.was_applied_twice and not is_pop:  # A second pop takes another element, and the first stays lost.
         return APPLIED_TWICE

@@ -54,6 +54,31 @@ def restock():
     run("return redis.call('SET', KEYS[1], 5)")
     run("return redis.call('INCR', KEYS[1])")
 """
+WORKER = """
+import queue, random, threading, time
+from counter import call
+
+done = queue.Queue()
+SCRIPT = 'EVAL "return redis.call(ARGV[1], KEYS[1])" 1 jobs'
+
+def poll():
+    try:
+        call(f"{SCRIPT} EXISTS")
+    except ConnectionError:
+        pass
+
+def acknowledge():
+    call(f"{SCRIPT} DEL")
+
+def work():
+    for _ in range(random.randint(1, 30)):
+        poll()
+    acknowledge()
+    done.put(True)
+
+def start():
+    threading.Thread(target=work, daemon=True).start()
+"""
 
 
 @pytest.fixture
@@ -97,6 +122,25 @@ def test_each_script_on_a_key_gets_faults_and_eval_is_a_retry_of_evalsha(project
     assert (code, json.loads(output)["runs"]) == (0, 2), errors
     assert "a write is applied twice when the response to redis:EVALSHA on stock is lost" in errors
     assert "--fault 'redis:EVALSHA:stock#2 drop-response'" in errors
+
+
+def test_each_caller_of_a_shared_script_gets_faults_and_a_lost_thread_of_the_application_is_a_finding(project):
+    project.write_tests(
+        "import threading, worker\n"
+        "def test_application_starts(): worker.start(); worker.done.get()\n"
+        "def test_test_starts(): threading.Thread(target=worker.work, daemon=True).start(); worker.done.get()"
+    )
+    (project.path / "worker.py").write_text(WORKER)
+    code, output, errors = project.run("explore", *LOST, "--jobs=1", "--hang-after=2s", "--", *PYTEST)
+    findings = [(each["test"], each["rule"], each["outcome"]) for each in json.loads(output)["findings"]]
+    rule = "redis:EVAL:jobs#1@acknowledge drop-response"
+    assert (code, findings) == (1, [("test_it.py::test_application_starts", rule, "hang")]), errors
+    assert "The error ended a thread that the application had started" in errors
+    replay = shlex.split(json.loads(output)["findings"][0]["replay"])
+    code, output, errors = project.run(replay[1], "--hang-after=2s", *replay[2:])
+    assert (code, "1 rerun of 1 test" in output) == (1, True), output + errors
+    code, _, errors = project.run("run", "--fault", rule, "--", *PYTEST)
+    assert (code != 0, "needs `orrery explore --only`" in errors) == (True, True), errors
 
 
 def test_a_skipped_subtest_and_a_path_argument_exclude_no_test(project):

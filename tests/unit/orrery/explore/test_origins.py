@@ -106,7 +106,7 @@ def test_the_caller_is_the_innermost_frame_in_the_project_or_else_in_an_installe
     with origins.record_origins(request.node) as changes:
         application()
         library()
-    assert [each.sender[2:] for each in changes] == [("Worker.claim", "worker.py:3"), ("call", "jobs/queue.py:1")]
+    assert [each.sender[2:4] for each in changes] == [("Worker.claim", "worker.py:3"), ("call", "jobs/queue.py:1")]
 
 
 def test_an_origin_has_the_real_time_under_a_fake_clock(request, send):

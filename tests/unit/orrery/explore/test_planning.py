@@ -63,6 +63,14 @@ def test_each_statement_on_one_table_gets_its_faults():
     assert len(rules(run)) == 3
 
 
+def test_the_rule_for_a_shared_script_does_not_depend_on_the_thread_that_loads_it():
+    missing = request("redis:EVALSHA:jobs", worthwhile=(), code="NOSCRIPT", connection="a")
+    run = passing(missing, missing, *(request("redis:EVALSHA:jobs", connection=name) for name in "abb"))
+    functions = "push", "poll", "push", "poll", "poll"
+    run.callers = {position: Caller("dispatch", "jobs.py:9", name) for position, name in enumerate(functions)}
+    assert rules(run) == ["redis:EVALSHA:jobs#1@push drop-response", "redis:EVALSHA:jobs#1@poll drop-response"]
+
+
 def test_unlimited_waits_are_planned_once_for_each_protocol_and_for_each_special_request():
     kinds = ("silence", "outage", "kill-client")
     run = passing(

@@ -22,7 +22,7 @@ from cluster.pipeline.faults.rule import KINDS, Rule, escape_resource
     ],
 )
 def test_a_rule_is_parsed(text, pattern, rest):
-    assert Rule.parse(text)[1:] == (pattern, *rest)
+    assert Rule.parse(text)[1:] == (pattern, *rest, "")
 
 
 @pytest.mark.parametrize(
