@@ -38,7 +38,7 @@ LOGGED = "the application has logged the error, and may have taken a fallback"
 PAUSED = "the test may only assume that the client does not pause before a retry"
 NOT_AWAITED = "a worker may repeat the request after the test has ended"
 EXPIRY_PENDING = "the request has started a timeout that had not elapsed"
-MAY_HAVE_SURFACED = "no write was repeated, and the error or the delay may have reached the test"
+MAY_HAVE_SURFACED = "the error or the delay may have reached the test"
 UNKNOWN_HANG = "the requests do not explain the hang"
 
 _ELAPSED_TIME = re.compile(r"(?i)elapsed|duration|\btook\b|monotonic|perf_counter|\btime\(\)|total_seconds")
