@@ -12,7 +12,7 @@ from orrery.explore.planning import is_significant
 from orrery.explore.results import Difference, RunOutcome
 from orrery.explore.state.comparison import LONGER_LOG, Expectation, find_log_additions, is_leftover
 from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
-from orrery.explore.state.masks import mask_text
+from orrery.explore.state.masks import mask_text, split_database
 
 HANDLED_ERROR = "the call has handled the error with further writes, which may record the failure on purpose"
 NOTICED_INTERRUPTION = "the repeat has noticed the interruption, and may record it or complete the recovery later"
@@ -138,7 +138,7 @@ def _are_overwritten_values(differences: Sequence[Difference], alone: Record) ->
         else:
             used |= places
     for difference in differences:
-        place, _, _ = difference.place.partition(" (database ")
+        place, _ = split_database(difference.place)
         is_changed = bool(difference.actual and difference.expected)
         if not is_changed or place not in overwritten or place in used:
             return False

@@ -14,7 +14,7 @@ from typing import TypeAlias
 from orrery.explore.results import Difference
 from orrery.explore.state.differences import Entry, describe_differences
 from orrery.explore.state.fields import MASK, Field, split_fields
-from orrery.explore.state.masks import NameMasks, is_log, mask_fields, mask_text
+from orrery.explore.state.masks import NameMasks, is_log, mask_fields, mask_text, split_database
 from orrery.explore.state.reading import State
 from plugin.state import ServiceState
 
@@ -81,6 +81,8 @@ def _compare_service(
     runs: Sequence[ServiceState], state: ServiceState, *, masks_ids: bool, allows_longer_logs: bool
 ) -> list[Difference]:
     services = [*runs, state]
+    if _use_different_databases(services):
+        services = [_merge_databases(service) for service in services]
     masked = [_mask_entries(service, masks_ids=masks_ids) for service in services]
     names = NameMasks([places.keys() for places in masked[:-1]])
     *expected, actual = [_merge_places(places, names) for places in masked]
@@ -98,6 +100,18 @@ def _compare_service(
             continue
         differences += describe_differences(place, entries, correct, DIFFERENCES_MAX)
     return differences
+
+
+def _use_different_databases(services: Sequence[ServiceState]) -> bool:
+    """Returns whether the test picks a database in each run. Two runs can pick the same one by chance."""
+    databases = [{split_database(place)[1] for place, _ in service.entries} for service in services if service.entries]
+    return any(databases[0].isdisjoint(other) for other in databases)
+
+
+def _merge_databases(service: ServiceState) -> ServiceState:
+    entries = [(split_database(place)[0], entry) for place, entry in service.entries]
+    gaps = {split_database(place)[0]: reason for place, reason in service.gaps.items()}
+    return ServiceState(entries, gaps)
 
 
 def _mask_entries(service: ServiceState, *, masks_ids: bool) -> _Places:

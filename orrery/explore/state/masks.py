@@ -44,13 +44,19 @@ def mask_fields(fields: Sequence[Field], *, masks_ids: bool) -> list[Field]:
     return masked
 
 
+def split_database(place: str) -> tuple[str, str]:
+    """Returns a place without its database, and the database. That is empty for the default one."""
+    name, _, database = place.partition(" (database ")
+    return name, database.removesuffix(")")
+
+
 def is_log(place: str, *, has_new_entries: bool) -> bool:
     """Returns whether a place is named like a log, to which a correct recovery may add entries.
 
     Events are often the application's data, as in `payment_events`. They count as a log only if they have an entry that
     no correct run has, such as BullMQ's `stalled`.
     """
-    name, _, _ = place.partition(" (database ")
+    name, _ = split_database(place)
     if _EVENTS_NAME.search(name):
         return has_new_entries
     return _LOG_NAME.search(name) is not None

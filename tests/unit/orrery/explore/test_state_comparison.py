@@ -52,6 +52,17 @@ def test_pairs_the_most_similar_rows_and_shows_only_their_differing_fields() -> 
     ]
 
 
+def test_ignores_the_database_only_if_the_test_picks_one_in_each_run() -> None:
+    def stock(database: int, value: int) -> tuple[str, Mapping[str, object]]:
+        return f"redis:stock (database {database})", {"value": value}
+
+    runs = [state(stock(1, 10)), state(stock(1, 10))]
+    assert compare(state(stock(2, 10)), *runs) == []
+    assert compare(state(stock(2, 9)), *runs) == [Difference("redis:stock", "value=9", "value=10")]
+    [copy] = compare(state(stock(1, 10), stock(2, 10)), *runs)
+    assert copy == Difference("redis:stock (database 2)", "value=10", "")
+
+
 def test_counts_equal_entries() -> None:
     mail = ("smtp:inbox", {"subject": "Hello"})
     [duplicate] = compare(state(mail, mail), state(mail))
