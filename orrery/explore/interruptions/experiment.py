@@ -157,9 +157,7 @@ class Experiment(CallObserver):
             case "first-call":
                 self._cluster.start_recording(self._setup.rule)
             case "poll-hold":
-                rules = self._connect().read().rules
-                record.is_hit = any(status.hits for status in rules if status.rule == self._setup.rule)
-                return {"is_held": record.is_hit}
+                return {"is_held": self._is_held()}
             case "release":
                 self._connect().clear()
             case "second-call":
@@ -171,6 +169,12 @@ class Experiment(CallObserver):
 
     def _connect(self) -> FaultClient:
         return FaultClient(local_nodes(self._cluster.data_dir))
+
+    def _is_held(self) -> bool:
+        rules = self._connect().read().rules
+        is_held = any(status.hits for status in rules if status.rule == self._setup.rule)
+        self._record.is_hit |= is_held
+        return is_held
 
     def _prepare_second_call(self) -> bool:
         """Returns False if the first call has already decided the trial."""

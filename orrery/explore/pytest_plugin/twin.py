@@ -173,11 +173,19 @@ class Experiment(CallTracer):
 
     def _watch(self) -> None:
         """Releases a twin whose lock blocks the second call, and reports a second call that does not return."""
-        if self._held_twin is not None and not self._has_returned.wait(self._instruction["hold_s"]):
+        if self._held_twin is not None and self._is_second_call_waiting():
             self._ask("release")
         if not self._has_returned.wait(self._limit_s):
             self._finish(HANGS)
             os._exit(1)
+
+    def _is_second_call_waiting(self) -> bool:
+        """Counts round trips to the cluster instead of seconds, because a busy machine slows them and the call alike."""
+        for _ in range(round(self._instruction["hold_s"] / HOLD_POLL_S)):
+            if self._has_returned.wait(HOLD_POLL_S):
+                return False
+            self._ask("poll-hold")
+        return True
 
     def _finish(self, result: Result) -> None:
         self._finishing.acquire()
