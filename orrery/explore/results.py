@@ -27,7 +27,7 @@ class Difference:
 class Interruption:
     """The point at which the application was stopped."""
 
-    cause: Literal["crash", "error", "race"]
+    cause: Literal["crash", "error", "race", "expiry"]
     before: str
     """The last request that it had completed, such as `postgres:COMMIT`, or empty."""
     after: str

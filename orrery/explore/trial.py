@@ -4,12 +4,13 @@ from dataclasses import dataclass
 from enum import IntEnum, auto
 from typing import Literal, TypeAlias
 
-Method: TypeAlias = Literal["fault", "crash", "error", "race", "kill"]
+Method: TypeAlias = Literal["fault", "crash", "error", "race", "expiry", "kill"]
 """How a rerun is performed and judged.
 
 - `fault`: a request gets a fault, and the test's own result decides.
 - `crash` and `error`: one call into the application is interrupted and repeated, and the data decides.
 - `race`: a second, equal call runs while the first is held, and the data and the results decide.
+- `expiry`: a key expires between a call's read and its write, and the data decides.
 - `kill`: the process that sent a request is killed, the recovery runs, and the data or the check decides.
 """
 

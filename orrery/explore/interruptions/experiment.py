@@ -5,6 +5,7 @@ The plugin sends the event `experiment` with these steps, and waits for each res
     no-twin       the twin cannot be separated from the test's process. The test ends.
     first-call    the twin has its own connections, and is about to make the call. The rule takes effect.
     poll-hold     the response says whether the rule holds the twin's request. If so, the second call starts.
+                  For an expiry, the clock advances instead, and the request proceeds.
     second-call   the first call is over, or there is none. The response says whether the second call follows.
     release       the held request may proceed.
     calls-end     both calls are over. The test ends.
@@ -74,7 +75,7 @@ class Record:
     second_requests: list[LogEntry] = field(default_factory=list)
     is_hit: bool = False
     state: State | None = None
-    """The data after the second call, or None if the experiment did not get that far."""
+    """The data after the last call, or None if the experiment did not get that far."""
     added_entries: int = 0
     """The change in the number of rows, keys and messages. Only a single call without an advance records it."""
     ended: float = 0.0
@@ -97,6 +98,8 @@ class Setup:
     """Whether timeouts elapse before the second call, and short TTLs after it."""
     rule: str = ""
     holds_twin: bool = False
+    expires_keys: bool = False
+    """Whether timeouts elapse while the twin is held. No second call follows."""
     shortens_pauses: bool = False
     needs_second_call: Callable[[Record], bool] = lambda _: True
 
@@ -157,7 +160,10 @@ class Experiment(CallObserver):
             case "first-call":
                 self._cluster.start_recording(self._setup.rule)
             case "poll-hold":
-                return {"is_held": self._is_held()}
+                is_held = self._is_held()
+                if not is_held or not self._setup.expires_keys:
+                    return {"is_held": is_held}
+                self._expire_keys()
             case "release":
                 self._connect().clear()
             case "second-call":
@@ -176,12 +182,21 @@ class Experiment(CallObserver):
         self._record.is_hit |= is_held
         return is_held
 
+    def _expire_keys(self) -> None:
+        try:
+            self._cluster.let_timeouts_elapse()
+        finally:
+            self._connect().clear()
+
     def _prepare_second_call(self) -> bool:
         """Returns False if the first call has already decided the trial."""
         record = self._record
         if self._setup.has_twin:
             record.first_requests, hits = self._cluster.stop_recording()
-            record.is_hit = hits > 0
+            record.is_hit |= hits > 0
+        # A call that has raised may have timed out in the hold, and so have omitted a later EXPIRE.
+        if self._setup.expires_keys and record.is_hit and record.first is not None and record.first.has_returned:
+            record.state = self._cluster.read_state()
         if not self._setup.needs_second_call(record):
             return False
         if self._setup.advances_clock:

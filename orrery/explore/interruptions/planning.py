@@ -29,13 +29,14 @@ CRASH = "crash"
 INTERRUPT = "interrupt"
 """The name of the method `error` in `--faults`, where `error` is the request fault."""
 RACE = "race"
-FAULT_NAMES: dict[Cause, str] = {"crash": CRASH, "error": INTERRUPT, "race": RACE}
+FAULT_NAMES: dict[Cause, str] = {"crash": CRASH, "error": INTERRUPT, "race": RACE, "expiry": RACE}
 POINTS_PER_CALL_MAX = 32
 
 ROLLED_BACK = "it runs in a transaction that is rolled back, so its crashes and races cannot be explored"
 BACKGROUND = "it writes from threads or tasks that run beside the test, whose crashes and races cannot be explored"
 
-_FAULTS: dict[Cause, str] = {"crash": KILL_CLIENT, "error": OUTAGE, "race": f"{DELAY}={DELAY_S_MAX:g}s"}
+_HOLD = f"{DELAY}={DELAY_S_MAX:g}s"
+_FAULTS: dict[Cause, str] = {"crash": KILL_CLIENT, "error": OUTAGE, "race": _HOLD, "expiry": _HOLD}
 _Shape: TypeAlias = tuple[str, ...]
 
 
@@ -53,7 +54,7 @@ class PlannedCall:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallTrial(Trial):
-    """A trial of the method `crash`, `error` or `race`."""
+    """A trial of the method `crash`, `error`, `race` or `expiry`."""
 
     call: PlannedCall = field(compare=False)
     fault_rule: str
@@ -73,8 +74,11 @@ def plan_interruptions(test: str, run: Observation, settings: Settings) -> list[
         # A race for a limit shows only in the last call that is accepted.
         reaches_limit = (record.function, record.number + 1) in calls_without_writes
         requests = run.requests[positions.start : positions.stop]
-        call = PlannedCall(record, frozenset(count_writes(requests)))
+        writes = frozenset(count_writes(requests))
+        repeated_call = PlannedCall(record, writes)
         for cause in _select_causes(settings):
+            # A race needs no clock, so it does not share the problems of the other causes.
+            call = repeated_call if cause in ("crash", "error") else PlannedCall(record, writes)
             for point in _find_distinct_points(run, positions, cause)[:POINTS_PER_CALL_MAX]:
                 variant = "at a limit" if reaches_limit and cause == "race" else ""
                 key = (cause, record.function, variant, *_shape_of_point(run, point))
@@ -169,7 +173,7 @@ def _make_trial(test: str, run: Observation, call: PlannedCall, cause: Cause, po
     return CallTrial(
         test=test,
         rule=f"{cause} in {call_name} at {target}",
-        combination=(entry.protocol, entry.operation, place, FAULT_NAMES[cause]),
+        combination=(entry.protocol, entry.operation, place, cause),
         is_write=True,
         delay_s=0.0,
         method=cause,

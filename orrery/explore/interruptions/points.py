@@ -8,10 +8,11 @@ from operator import attrgetter
 from typing import Literal, NamedTuple, TypeAlias
 
 from cluster.pipeline.log_entry import LogEntry
+from orrery.explore.job_cluster import TIMEOUTS_S
 from orrery.explore.observation import CallRecord, Observation
 from orrery.explore.planning import action_of, hints_of, is_applied_write, is_significant
 
-Cause: TypeAlias = Literal["crash", "error", "race"]
+Cause: TypeAlias = Literal["crash", "error", "race", "expiry"]
 
 _ID_COUNTER = re.compile(r"(?i)(?:^|[^a-z])(?:ids?|seq|sequence)(?:$|[^a-z])")
 
@@ -20,7 +21,7 @@ class Point(NamedTuple):
     """The positions of two requests in a run, between which a call is interrupted."""
 
     previous: int | None
-    """The call's last write, or for a race its last request. It is None before the call's first write."""
+    """The call's last write, or the request on which the write can depend. It is None before the call's first write."""
     position: int
 
 
@@ -56,6 +57,8 @@ def find_points(run: Observation, positions: range, cause: Cause) -> list[Point]
     """Returns the points of the call that has sent the requests at `positions`."""
     if cause == "race":
         return list(_find_race_points(run, positions))
+    if cause == "expiry":
+        return list(_find_expiry_points(run, positions))
     steps = list(_find_atomic_steps(run, positions))
     if cause == "crash":
         return steps[1:]
@@ -93,6 +96,29 @@ def _find_race_points(run: Observation, positions: range) -> Iterator[Point]:
         if previous is not None and is_write(entry) and not _is_same_pipeline(run, previous, position):
             yield Point(previous, position)
         previous = position
+
+
+def _find_expiry_points(run: Observation, positions: range) -> Iterator[Point]:
+    """Yields the first write to each Redis key that the call has read, and that had a TTL before the call.
+
+    Such a TTL can end at any moment. One that the call has set itself ends only in a long pause, which is another bug.
+    """
+    expiring = set()
+    for entry in run.requests[: positions.start]:
+        if entry.protocol == "redis" and 0 < hints_of(entry).expiry_s < TIMEOUTS_S:
+            expiring.update(entry.resources)
+    reads: dict[str, int] = {}
+    for position in positions:
+        entry = run.requests[position]
+        if entry.protocol != "redis" or not is_significant(entry):
+            continue
+        for key in sorted(expiring.intersection(entry.resources)):
+            if not is_write(entry):
+                reads[key] = position
+                continue
+            expiring.remove(key)
+            if key in reads and not _is_same_pipeline(run, reads[key], position):
+                yield Point(reads[key], position)
 
 
 def _is_same_pipeline(run: Observation, earlier: int, later: int) -> bool:

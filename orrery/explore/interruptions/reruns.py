@@ -1,11 +1,11 @@
-"""Performs a trial of the method `crash`, `error` or `race`, with its reference runs and its confirmations."""
+"""Performs a trial of the method `crash`, `error`, `race` or `expiry`, with its reference runs and its confirmations."""
 
 import time
 
 from orrery.explore.interruptions.experiment import Experiment, Record, Reference, Setup
 from orrery.explore.interruptions.planning import CRASH, FAULT_NAMES, CallTrial
 from orrery.explore.interruptions.points import count_writes
-from orrery.explore.interruptions.verdicts import Verdict, has_handled_error, judge_race, judge_recovery
+from orrery.explore.interruptions.verdicts import Verdict, has_handled_error, judge_expiry, judge_race, judge_recovery
 from orrery.explore.job import Job
 from orrery.explore.observation import Caller
 from orrery.explore.pytest_plugin.connection import DIES
@@ -17,6 +17,17 @@ REFERENCE_RUNS_MIN = 2
 """The number of equal runs that reveal the generated values."""
 _REPORTED_OUTCOMES = (*FINDING_OUTCOMES, "suspicion")
 _NEEDS_THREAD = "behaves differently in a fork; it may need a thread or a process that was started before it"
+_ONCE = Reference(has_twin=False, advances_clock=False)
+_TWICE = Reference(has_twin=True, advances_clock=False)
+_ONCE_AFTER_TIMEOUTS = Reference(has_twin=False, advances_clock=True)
+_TWICE_AROUND_TIMEOUTS = Reference(has_twin=True, advances_clock=True)
+_JUDGES = {
+    "crash": (judge_recovery, _ONCE_AFTER_TIMEOUTS, _TWICE_AROUND_TIMEOUTS),
+    "error": (judge_recovery, _ONCE_AFTER_TIMEOUTS, _TWICE_AROUND_TIMEOUTS),
+    "race": (judge_race, _ONCE, _TWICE),
+    "expiry": (judge_expiry, _ONCE_AFTER_TIMEOUTS, _ONCE),
+}
+"""The function that judges each method, and the two kinds of correct runs that it takes."""
 
 
 class _Unexplorable(Exception):
@@ -65,16 +76,15 @@ class _TrialRunner:
         self._baseline = baseline
         self._trial = trial
         self._call = trial.call
-        self._is_race = trial.method == "race"
-        self._once = Reference(has_twin=False, advances_clock=not self._is_race)
-        self._twice = Reference(has_twin=True, advances_clock=not self._is_race)
+        self._holds_twin = trial.method in ("race", "expiry")
+        self._judge, *self._references = _JUDGES[trial.method]
 
     def run(self, confirmations: int) -> tuple[Record, Verdict]:
         record = self._interrupt()
         if verdict := self._judge_first_call(record):
             return record, verdict
         # More references only mask more. The last ones are later than the trial, and so reveal the times in the data.
-        earlier_count = len(self._call.references[self._twice])
+        earlier_count = len(self._call.references[self._references[-1]])
         for count in sorted({1, REFERENCE_RUNS_MIN, earlier_count + 1}):
             self._add_references(count)
             verdict = self._judge_data(record)
@@ -90,16 +100,17 @@ class _TrialRunner:
 
     def _interrupt(self) -> Record:
         setup = Setup(
-            advances_clock=not self._is_race,
+            advances_clock=not self._holds_twin,
             rule=self._trial.fault_rule,
-            holds_twin=self._is_race,
+            holds_twin=self._holds_twin,
+            expires_keys=self._trial.method == "expiry",
             shortens_pauses=self._trial.method == "error",
             needs_second_call=self._needs_second_call,
         )
         return self._perform(setup)
 
     def _needs_second_call(self, record: Record) -> bool:
-        if record.first is None or not record.is_hit or self._is_race:
+        if record.first is None or not record.is_hit or self._holds_twin:
             return False
         if self._trial.method == "crash":
             return record.first.kind == DIES
@@ -123,12 +134,12 @@ class _TrialRunner:
         return Verdict("surfaced" if record.first.has_raised else "tolerated")
 
     def _judge_data(self, record: Record) -> Verdict:
-        judge = judge_race if self._is_race else judge_recovery
-        return judge(record, self._call.references[self._once][:], self._call.references[self._twice][:])
+        correct_runs = [self._call.references[reference][:] for reference in self._references]
+        return self._judge(record, *correct_runs)
 
     def _add_references(self, count: int) -> None:
         """Ensures that the call has `count` runs of each kind."""
-        for reference in (self._twice, self._once):
+        for reference in reversed(self._references):
             records = self._call.references[reference]
             while len(records) < count:
                 records.append(self._run_reference(reference))

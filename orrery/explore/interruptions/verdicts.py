@@ -1,7 +1,7 @@
 """Judges an interrupted call by the runs in which the call is made once, and twice in a row."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from cluster.pipeline.log_entry import LogEntry
@@ -12,7 +12,8 @@ from orrery.explore.planning import is_significant
 from orrery.explore.results import Difference, RunOutcome
 from orrery.explore.state.comparison import LONGER_LOG, Expectation, find_log_additions, is_leftover
 from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
-from orrery.explore.state.masks import mask_text, split_database
+from orrery.explore.state.masks import NameMasks, mask_text, split_database
+from orrery.explore.state.reading import State
 
 HANDLED_ERROR = "the call has handled the error with further writes, which may record the failure on purpose"
 NOTICED_INTERRUPTION = "the repeat has noticed the interruption, and may record it or complete the recovery later"
@@ -79,6 +80,25 @@ def judge_race(record: Record, once: Sequence[Record], twice: Sequence[Record]) 
     return Verdict("wrong-state", differences)
 
 
+def judge_expiry(record: Record, after_expiry: Sequence[Record], before_expiry: Sequence[Record]) -> Verdict:
+    """Judges a call during which its key has expired. The key may lose its TTL only if it does so in a correct run."""
+    references = [*after_expiry, *before_expiry]
+    assert record.state is not None
+    if gaps := _expect(references).gaps(record.state):
+        return Verdict("not-reached", message=gaps[0])
+    permanent = _list_permanent_keys(record)
+    usual = [_list_permanent_keys(reference) for reference in references]
+    if len(permanent) <= max(map(len, usual)):  # Unlike the names, their number is equal across runs.
+        return Verdict("tolerated")
+    held = {f"redis:{key}" for entry in record.first_requests if entry.fault for key in entry.resources}
+    differences = []
+    for place in sorted(permanent.difference(*usual)):
+        name, _ = split_database(place)
+        if name in held:
+            differences.append(Difference(_mask_place(place, before_expiry), "an entry without a TTL", ""))
+    return Verdict("wrong-state" if differences else "tolerated", differences)
+
+
 def has_handled_error(record: Record) -> bool:
     """Returns whether the first call has changed data after its first failed request."""
     failures = [entry.time for entry in record.first_requests if entry.fault]
@@ -92,6 +112,23 @@ def _compare(record: Record, references: Sequence[Record]) -> list[Difference]:
 
 def _expect(references: Sequence[Record]) -> Expectation:
     return Expectation.from_runs([each.state for each in references if each.state is not None])
+
+
+def _list_entries(state: State | None) -> list[tuple[str, Mapping[str, object]]]:
+    assert state is not None
+    return [entry for service in state.services.values() for entry in service.entries]
+
+
+def _list_permanent_keys(record: Record) -> set[str]:
+    entries = _list_entries(record.state)
+    expiring = {place for place, fields in entries if fields.get("has_ttl")}
+    return {place for place, _ in entries if place.startswith("redis:")} - expiring
+
+
+def _mask_place(place: str, references: Sequence[Record]) -> str:
+    """Returns a name that is equal across runs."""
+    runs = [{mask_text(name, masks_ids=False) for name, _ in _list_entries(each.state)} for each in references]
+    return NameMasks(runs).mask(mask_text(place, masks_ids=False))
 
 
 def _accept(record: Record, *correct_runs: Sequence[Record]) -> Verdict:

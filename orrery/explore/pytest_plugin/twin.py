@@ -167,7 +167,7 @@ class Experiment(CallTracer):
     def _wait_until_held(self, twin: Twin) -> bool:
         deadline_s = read_clock() + self._limit_s
         while twin.wait(HOLD_POLL_S) == HANGS and read_clock() < deadline_s:
-            if self._ask("poll-hold")["is_held"]:
+            if self._ask("poll-hold").get("is_held"):
                 return True
         return False
 

@@ -23,7 +23,7 @@ from runtime.toml_writer import to_toml_line
 DEFAULT_NAME = "orrery-accepted.toml"
 FILE_BYTES_MAX = 4 << 20
 _HEADER = "# Findings of `orrery explore` that this project accepts. They do not affect its exit code.\n"
-_INTERRUPTION = re.compile(r"\A(?:crash|error|race) ")
+_INTERRUPTION = re.compile(r"\A(?:crash|error|race|expiry) ")
 """The start of the name of an interruption, which is not a fault rule."""
 
 

@@ -67,6 +67,10 @@ RACE = Cause(
     "The state changed between two requests of one call, and the later request did not notice.",
     "Check and write in one step, with a conditional write, a script, a unique constraint or a lock.",
 )
+RECREATED = Cause(
+    "The key expired after the call had read it, and the write created it again without a TTL.",
+    "Check and write in one script, or set the TTL in the same transaction as the write.",
+)
 APPLIED_TWICE = Cause(
     "The client retried, and the write was applied twice.",
     "Make the write idempotent, with a request token or a condition on an ID that the retry repeats.",
@@ -117,6 +121,7 @@ SWALLOWED = Cause(
 )
 REPETITIONS = frozenset({APPLIED_TWICE, COMMITTED_TWICE, CALLED_TWICE, RETRY_SAW_FIRST_ATTEMPT})
 """The causes in which a request was applied, and then sent again."""
+_INTERRUPTION_CAUSES = {"race": RACE, "expiry": RECREATED}
 _CAUSES: dict[FaultKind, Cause] = {
     "partial": Cause(
         "The application took a partial result for a complete one.",
@@ -182,7 +187,7 @@ def faulted_request(rerun: Rerun) -> LogEntry | None:
 def find_cause(rerun: Rerun) -> Cause:
     """Returns the cause that a finding's or a warning's requests suggest."""
     if rerun.interruption is not None:
-        return RACE if rerun.interruption.cause == "race" else NOT_RECOVERED
+        return _INTERRUPTION_CAUSES.get(rerun.interruption.cause, NOT_RECOVERED)
     rule = Rule.parse(rerun.rule)
     faulted = faulted_request(rerun)
     if rule.kind in KILL_KINDS:

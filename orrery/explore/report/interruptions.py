@@ -1,4 +1,4 @@
-"""Describes a crash, a surfaced error or a race, and the data that it leaves."""
+"""Describes a crash, a surfaced error, a race or an expiry, and the data that it leaves."""
 
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -18,6 +18,7 @@ _WORDINGS = {
     "crash": _Wording("the process dies", "After recovery", "Without the crash"),
     "error": _Wording("a request fails", "After the call is repeated", "Without the error"),
     "race": _Wording("a second call overtakes the first", "After both calls", "After two calls in a row"),
+    "expiry": _Wording("a key expires", "After the call", "If the key expires before or after the call"),
 }
 _FAULT_WORDING = _Wording("", "After the test", "Without the fault")
 

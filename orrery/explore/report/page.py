@@ -37,6 +37,8 @@ td:nth-last-child(2) { min-width: 6em } @media (max-width: 800px) { .track { wid
 nav li a { margin: 0; white-space: normal } nav li { margin: .4rem 0 } nav li code { display: block; opacity: .75 }
 """
 
+_HOLDS = {"race": "held for the second call", "expiry": "held until the key has expired"}
+
 
 class _Markup(str):
     """Text that is already HTML."""
@@ -181,7 +183,7 @@ def _render_timeline(rerun: Rerun) -> Iterator[_Markup]:
     start_s = min(entry.time for entry in rerun.requests)
     end_s = max(entry.time + entry.duration_s for entry in rerun.requests)
     span_s = max(end_s - start_s, 1e-6)  # Prevents a division by zero.
-    is_race = rerun.interruption is not None and rerun.interruption.cause == "race"
+    cause = "" if rerun.interruption is None else rerun.interruption.cause
     for entry in rerun.requests:
         offset_s = entry.time - start_s
         bar_style = f"margin-left:{offset_s / span_s:.1%};width:{entry.duration_s / span_s:.1%}"
@@ -192,8 +194,8 @@ def _render_timeline(rerun: Rerun) -> Iterator[_Markup]:
             row_class = ""
         else:
             row_class = "error"
-        is_held = is_race and bool(entry.fault)  # The length of its delay has no meaning.
-        result = "held for the second call" if is_held else describe_outcome(entry)
+        is_held = cause in _HOLDS and bool(entry.fault)  # The length of its delay has no meaning.
+        result = _HOLDS[cause] if is_held else describe_outcome(entry)
         texts = (f"{offset_s:.3f} s", name_entry(entry), result)
         cells = [_tag("td", text) for text in texts]
         yield _tag("tr", *cells, _tag("td", bar, class_="track"), class_=row_class)

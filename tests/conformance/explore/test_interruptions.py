@@ -51,6 +51,14 @@ def test_two_winners_are_found_and_a_lock_is_accepted(project):
     assert (report["suspicions"], report["complete"]) == ([], True)
 
 
+def test_a_key_that_loses_its_ttl_by_expiring_within_a_call_is_found(project):
+    report = explore(project, "--faults race", "redis_cases.py::test_hits")
+    [finding] = report["findings"]
+    assert finding["rule"] == "expiry in count_hit_after_check at redis:INCR#1"
+    assert [each["place"] for each in finding["differences"]] == ["redis:hits (database 3)"]
+    assert (report["suspicions"], report["complete"]) == ([], True)
+
+
 def test_a_coverage_check_passes_and_its_tests_are_interrupted(project):
     project.copy("calls")
     command = [sys.executable, "measure_coverage.py", "redis_cases.py::Locks"]

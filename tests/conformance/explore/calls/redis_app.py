@@ -80,6 +80,22 @@ def deposit_under_lock(store):
     store.call("DEL account")
 
 
+def count_hit_after_check(store):
+    if store.call("EXISTS hits") == "1":
+        store.call("INCR hits")
+
+
+def count_hit_and_keep_ttl(store):
+    if store.call("EXISTS hits") == "1":
+        store.call("INCR hits")
+        store.call("EXPIRE hits 60 NX")
+
+
+def count_hit_for_good(store):
+    store.call("GET hits")
+    store.call("INCR hits")
+
+
 class Bank:
     async def open(self):
         self._reader, self._writer = await asyncio.open_connection(*ADDRESS)

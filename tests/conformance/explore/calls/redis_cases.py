@@ -66,3 +66,10 @@ def test_deposit(store):
     store.call("SET balance 0")
     app.deposit_under_lock(store)
     assert store.call("GET balance") == "10"
+
+
+@pytest.mark.parametrize("count", [app.count_hit_after_check, app.count_hit_and_keep_ttl, app.count_hit_for_good])
+def test_hits(store, count):
+    store.call("SET hits 1 EX 60")
+    count(store)
+    assert store.call("GET hits") == "2"

@@ -82,6 +82,15 @@ def test_a_race_is_also_planned_in_the_last_call_that_a_limit_accepts():
     assert rules(run, "race") == ["race in work at redis:INCR#1", "race in work#3 at redis:INCR#1"]
 
 
+def test_an_expiry_is_planned_only_for_a_key_that_had_a_ttl_before_the_call():
+    start = write("redis:SET:count", expiry_s=60.0)
+    increment = [read("redis:GET:count"), write("redis:INCR:count")]
+    expiry = "expiry in work#2 at redis:INCR#1"
+    assert expiry in rules(run_of([start], increment), "race")
+    assert expiry not in rules(run_of([write("redis:SET:count")], increment), "race")
+    assert expiry not in rules(run_of([start], [start, *increment]), "race")
+
+
 def test_a_pipeline_and_a_counter_of_ids_are_not_divided():
     writes = [write("redis:INCRBY:next_id"), write("redis:SET:a"), write("redis:SADD:b"), write("redis:DEL:c")]
     run = run_of(writes, send_times={7: [-0.1, 0.9, 2.9]})

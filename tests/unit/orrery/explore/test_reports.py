@@ -314,7 +314,7 @@ def test_a_crash_is_reported_with_its_point_and_the_data(capsys):
     }
 
 
-@pytest.mark.parametrize("cause", ["crash", "error", "race"])
+@pytest.mark.parametrize("cause", ["crash", "error", "race", "expiry"])
 def test_an_interruption_is_in_every_report_and_can_be_accepted(cause):
     assert Reporter(html="a.html", junit="a.xml").finish(exploration(interrupted(cause))) == 1
     assert "status=RUNNING" in Path("a.html").read_text()
