@@ -50,6 +50,8 @@ class CallRecord(msgspec.Struct, array_like=True):
     """A phrase such as `returns None` or `raises KeyError`."""
     location: str = ""
     """The `PATH:LINE` at which the function is defined."""
+    object_id: int = 0
+    """The identity of the object that the call constructs, or that is its only argument. It is 0 for other calls."""
 
 
 class ErrorText(msgspec.Struct, frozen=True):

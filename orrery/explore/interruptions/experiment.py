@@ -76,6 +76,8 @@ class Record:
     is_hit: bool = False
     state: State | None = None
     """The data after the last call, or None if the experiment did not get that far."""
+    first_states: list[State] = field(default_factory=list)
+    """The data before and after the twin's call, if the setup asks for it."""
     added_entries: int = 0
     """The change in the number of rows, keys and messages. Only a single call without an advance records it."""
     ended: float = 0.0
@@ -101,6 +103,7 @@ class Setup:
     expires_keys: bool = False
     """Whether timeouts elapse while the twin is held. No second call follows."""
     shortens_pauses: bool = False
+    reads_first_states: bool = False
     needs_second_call: Callable[[Record], bool] = lambda _: True
 
 
@@ -158,6 +161,7 @@ class Experiment(CallObserver):
             case "no-twin":
                 record.problem = message["problem"]
             case "first-call":
+                self._read_first_state()
                 self._cluster.start_recording(self._setup.rule)
             case "poll-hold":
                 is_held = self._is_held()
@@ -175,6 +179,10 @@ class Experiment(CallObserver):
 
     def _connect(self) -> FaultClient:
         return FaultClient(local_nodes(self._cluster.data_dir))
+
+    def _read_first_state(self) -> None:
+        if self._setup.reads_first_states:
+            self._record.first_states.append(self._cluster.read_state())
 
     def _is_held(self) -> bool:
         rules = self._connect().read().rules
@@ -199,6 +207,7 @@ class Experiment(CallObserver):
             record.state = self._cluster.read_state()
         if not self._setup.needs_second_call(record):
             return False
+        self._read_first_state()
         if self._setup.advances_clock:
             self._cluster.let_timeouts_elapse()
         elif not self._setup.has_twin:

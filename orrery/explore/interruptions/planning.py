@@ -17,6 +17,7 @@ from orrery.explore.interruptions.points import (
     find_positions,
     is_lasting_write,
     is_write,
+    saves_loaded_object,
 )
 from orrery.explore.names import without_generated_parts, without_numbers
 from orrery.explore.observation import Caller, CallRecord, Observation
@@ -62,6 +63,8 @@ class CallTrial(Trial):
     interruption: Interruption
     caller: Caller
     follows_write: bool
+    loses_memory: bool
+    """Whether the repeat can restore data that a real crash loses. See `saves_loaded_object`."""
 
 
 def plan_interruptions(test: str, run: Observation, settings: Settings) -> list[Trial]:
@@ -182,6 +185,7 @@ def _make_trial(test: str, run: Observation, call: PlannedCall, cause: Cause, po
         interruption=Interruption(cause, previous, _name_request(entry)),
         caller=run.callers.get(point.position, Caller(record.function, record.location)),
         follows_write=point.previous is not None,
+        loses_memory=cause == "crash" and saves_loaded_object(run, record),
     )
 
 

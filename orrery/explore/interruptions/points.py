@@ -15,6 +15,7 @@ from orrery.explore.planning import action_of, hints_of, is_applied_write, is_si
 Cause: TypeAlias = Literal["crash", "error", "race", "expiry"]
 
 _ID_COUNTER = re.compile(r"(?i)(?:^|[^a-z])(?:ids?|seq|sequence)(?:$|[^a-z])")
+_EXISTENCE_CHECKS = frozenset({"EXISTS", "TYPE", "WATCH", "HeadObject"})
 
 
 class Point(NamedTuple):
@@ -51,6 +52,31 @@ def count_writes(requests: Iterable[LogEntry]) -> Counter[tuple[str, str]]:
         action = (entry.protocol, entry.operation) if entry.protocol == "postgres" else action_of(entry)
         counts[action] += 1
     return counts
+
+
+def saves_loaded_object(run: Observation, call: CallRecord) -> bool:
+    """Returns whether a call has no source of data except an object whose constructor has loaded that data.
+
+    After a real crash, the constructor runs again, and the object has only what is still stored.
+    """
+    if not call.object_id:
+        return False
+    loaded: set[tuple[str, str]] = set()
+    for earlier in run.calls[: run.calls.index(call)]:
+        if earlier.object_id == call.object_id and earlier.function.endswith(".__init__"):
+            requests = _list_significant_requests(run, earlier)
+            loaded = _name_resources(entry for entry in requests if entry.operation not in _EXISTENCE_CHECKS)
+            loaded -= _name_resources(filter(is_write, requests))
+    return bool(loaded) and _name_resources(_list_significant_requests(run, call)) <= loaded
+
+
+def _list_significant_requests(run: Observation, call: CallRecord) -> list[LogEntry]:
+    requests = [run.requests[position] for position in find_positions(run, call)]
+    return list(filter(is_significant, requests))
+
+
+def _name_resources(requests: Iterable[LogEntry]) -> set[tuple[str, str]]:
+    return {(entry.protocol, resource) for entry in requests for resource in entry.resources}
 
 
 def find_points(run: Observation, positions: range, cause: Cause) -> list[Point]:

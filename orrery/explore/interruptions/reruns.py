@@ -1,4 +1,4 @@
-"""Performs a trial of the method `crash`, `error`, `race` or `expiry`, with its reference runs and its confirmations."""
+"""Performs a trial that interrupts a call, with its reference runs and its confirmations."""
 
 import time
 
@@ -105,6 +105,7 @@ class _TrialRunner:
             holds_twin=self._holds_twin,
             expires_keys=self._trial.method == "expiry",
             shortens_pauses=self._trial.method == "error",
+            reads_first_states=self._trial.loses_memory,
             needs_second_call=self._needs_second_call,
         )
         return self._perform(setup)

@@ -1,8 +1,8 @@
 """Judges an interrupted call by the runs in which the call is made once, and twice in a row."""
 
-from collections import Counter
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from cluster.pipeline.log_entry import LogEntry
 from orrery.explore.interruptions.experiment import Record, Result
@@ -12,6 +12,8 @@ from orrery.explore.planning import is_significant
 from orrery.explore.results import Difference, RunOutcome
 from orrery.explore.state.comparison import LONGER_LOG, Expectation, find_log_additions, is_leftover
 from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
+from orrery.explore.state.differences import describe_differences
+from orrery.explore.state.fields import Field, split_fields
 from orrery.explore.state.masks import NameMasks, mask_text, split_database
 from orrery.explore.state.reading import State
 
@@ -21,6 +23,7 @@ NOTICED_RACE = "one call has noticed the other, and may record that on purpose"
 OVERWRITTEN_VALUE = "the call only overwrites the differing keys, as it would a status or statistics"
 REPEATED_CHANGE = "both calls have made the same change, and neither has obtained anything"
 ABANDONED_ENTRIES = "the repeat has done all of the work, and only entries of the first attempt remain"
+RESTORED_FROM_MEMORY = "the call has deleted the data, and its only copy is in the memory of the process that dies"
 
 _OVERWRITING_COMMANDS = frozenset({"SET", "SETEX", "PSETEX", "MSET", "HSET", "HMSET"})
 
@@ -39,6 +42,8 @@ def judge_recovery(record: Record, once: Sequence[Record], twice: Sequence[Recor
     """Judges a call that was repeated after a crash or an error. The repeat may do the work, or find it done."""
     differences = min(_compare(record, once), _compare(record, twice), key=len)
     if not differences:
+        if losses := _find_losses(record, once):
+            return Verdict("wrong-state", losses, RESTORED_FROM_MEMORY)
         return _accept(record, once, twice)
     has_lost_data = any(not difference.actual for difference in differences)
     doubt = ""
@@ -48,7 +53,7 @@ def judge_recovery(record: Record, once: Sequence[Record], twice: Sequence[Recor
         doubt = PENDING_DEADLINE
     elif _has_noticed_interruption(record, once, twice):
         doubt = NOTICED_INTERRUPTION
-    elif _has_only_abandoned_entries(record, differences, once, twice):
+    elif _has_only_abandoned_entries(record, differences, once, twice) or _has_only_temporary_keys(record, once):
         doubt = ABANDONED_ENTRIES
     return Verdict("suspicion" if doubt else "wrong-state", differences, doubt=doubt)
 
@@ -90,7 +95,7 @@ def judge_expiry(record: Record, after_expiry: Sequence[Record], before_expiry: 
     usual = [_list_permanent_keys(reference) for reference in references]
     if len(permanent) <= max(map(len, usual)):  # Unlike the names, their number is equal across runs.
         return Verdict("tolerated")
-    held = {f"redis:{key}" for entry in record.first_requests if entry.fault for key in entry.resources}
+    held = _name_keys(entry for entry in record.first_requests if entry.fault)
     differences = []
     for place in sorted(permanent.difference(*usual)):
         name, _ = split_database(place)
@@ -123,6 +128,32 @@ def _list_permanent_keys(record: Record) -> set[str]:
     entries = _list_entries(record.state)
     expiring = {place for place, fields in entries if fields.get("has_ttl")}
     return {place for place, _ in entries if place.startswith("redis:")} - expiring
+
+
+def _find_losses(record: Record, once: Sequence[Record]) -> list[Difference]:
+    """Returns the values that the first call has only deleted, and that the repeat has written again."""
+    states = record.first_states
+    if not states or any(state.gaps for state in states):
+        return []
+    before, interrupted, repeated = map(_list_lasting_fields, (*states, record.state))
+    if not interrupted <= before:  # The new data can be a backup.
+        return []
+    lost = defaultdict[str, list[Field]](list)
+    for place, field in sorted((before & repeated) - interrupted):
+        lost[_mask_place(place, once)].append(field)
+    differences = []
+    for place, fields in lost.items():
+        differences += describe_differences(place, Counter(), Counter([tuple(fields)]), limit=1)
+    return differences
+
+
+def _list_lasting_fields(state: State | None) -> set[tuple[str, Field]]:
+    """Returns each field with its place. An entry with a TTL is taken for a cache."""
+    fields = set()
+    for place, entry in _list_entries(state):
+        if not entry.get("has_ttl"):
+            fields |= {(place, field) for field in split_fields(entry)}
+    return fields
 
 
 def _mask_place(place: str, references: Sequence[Record]) -> str:
@@ -224,6 +255,24 @@ def _has_only_abandoned_entries(
         return record.entry_count > once[0].entry_count
     creates_entries = twice[0].entry_count > once[0].entry_count
     return creates_entries and all(map(is_leftover, differences))
+
+
+def _has_only_temporary_keys(record: Record, once: Sequence[Record]) -> bool:
+    """Returns whether a call that renames a key has only left keys whose names its repeat does not use."""
+    if not any(entry.operation in ("RENAME", "RENAMENX") for entry in record.second_requests):
+        return False
+    temporary = _name_keys(record.first_requests) - _name_keys(record.second_requests)
+    assert record.state is not None
+    services = {}
+    for name, service in record.state.services.items():
+        entries = [(place, fields) for place, fields in service.entries if split_database(place)[0] not in temporary]
+        services[name] = replace(service, entries=entries)
+    return not _expect(once).differences(State(services))
+
+
+def _name_keys(requests: Iterable[LogEntry]) -> set[str]:
+    """Returns the places of the requests' Redis keys, without their databases."""
+    return {f"redis:{key}" for entry in requests if entry.protocol == "redis" for key in entry.resources}
 
 
 def _name_writes(requests: Sequence[LogEntry]) -> set[tuple[str, ...]]:

@@ -207,7 +207,8 @@ class CallRecorder(CallTracer):
         _, _, path_in_package = code.co_filename.rpartition("-packages/")
         path = path_in_project(code.co_filename, self._root) or path_in_package
         location = f"{path}:{code.co_firstlineno}"
-        self.calls.append((call.function, call.number, call.start_s, read_clock(), result.kind, location))
+        object_id = _identify_object(call.frame)
+        self.calls.append((call.function, call.number, call.start_s, read_clock(), result.kind, location, object_id))
         if len(self.calls) == CALLS_MAX:
             sys.settrace(None)
 
@@ -215,6 +216,16 @@ class CallRecorder(CallTracer):
         address = _socket.socket.getsockname(connection)
         if isinstance(address, tuple):  # A Unix socket has no port.
             self.sends.append((address[1], read_clock()))
+
+
+def _identify_object(frame: FrameType) -> int:
+    """Returns `CallRecord.object_id`. The other arguments of `__exit__` only describe an exception."""
+    code = frame.f_code
+    parameters = inspect.getargs(code)
+    takes_only_self = parameters == (["self"], None, None)
+    if takes_only_self or code.co_name in ("__init__", "__exit__", "__aexit__"):
+        return id(frame.f_locals["self"]) if "self" in frame.f_locals else 0
+    return 0
 
 
 def _is_asynchronous(frame: FrameType) -> bool:

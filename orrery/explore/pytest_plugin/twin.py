@@ -180,7 +180,7 @@ class Experiment(CallTracer):
             os._exit(1)
 
     def _is_second_call_waiting(self) -> bool:
-        """Counts round trips to the cluster instead of seconds, because a busy machine slows them and the call alike."""
+        """Counts round trips to the cluster, not seconds, because a busy machine slows them and the call alike."""
         for _ in range(round(self._instruction["hold_s"] / HOLD_POLL_S)):
             if self._has_returned.wait(HOLD_POLL_S):
                 return False

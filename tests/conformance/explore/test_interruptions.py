@@ -38,6 +38,15 @@ def test_a_crash_is_found_in_synchronous_and_asynchronous_calls(project):
     assert [(each["actual"], each["expected"]) for each in transfer["differences"]] == [("value=80", "value=90")]
 
 
+def test_data_is_lost_if_only_the_memory_of_the_crashed_process_can_restore_it(project):
+    report = explore(project, "--faults crash", "redis_cases.py::test_profile")
+    [finding] = report["findings"]
+    assert finding["rule"] == "crash in Profile.save_in_place at redis:HSET#1"
+    assert [(each["actual"], each["expected"]) for each in finding["differences"]] == [("", "name=ann")]
+    assert rules_of(report["suspicions"]) == {"crash in Profile.save_by_renaming at redis:RENAME#1"}
+    assert report["complete"]
+
+
 def test_a_handler_that_loses_a_job_is_found_and_replayed(project):
     [finding] = explore(project, "--faults interrupt,crash", "redis_cases.py::test_acknowledgement")["findings"]
     assert finding["rule"] == "error in process_and_always_acknowledge at redis:SADD#1"

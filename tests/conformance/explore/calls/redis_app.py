@@ -8,6 +8,7 @@ import os
 import socket
 import threading
 import time
+import uuid
 from queue import SimpleQueue
 from urllib.parse import urlsplit
 
@@ -94,6 +95,29 @@ def count_hit_and_keep_ttl(store):
 def count_hit_for_good(store):
     store.call("GET hits")
     store.call("INCR hits")
+
+
+class Profile:
+    def __init__(self, store):
+        self._store = store
+        self.name = store.call("HGET profile name")
+
+    def save_in_place(self):
+        self._store.call("DEL profile")
+        self._store.call(f"HSET profile name {self.name}")
+
+    def save_by_renaming(self):
+        draft = f"draft:{uuid.uuid4()}"
+        self._store.call(f"HSET {draft} name {self.name}")
+        self._store.call(f"RENAME {draft} profile")
+
+    def replace(self, name):
+        self._store.call("DEL profile")
+        self._store.call(f"HSET profile name {name}")
+
+    def rebuild(self):
+        self._store.call("DEL profile")
+        self._store.call(f"HSET profile name {self._store.call('GET name')}")
 
 
 class Bank:

@@ -73,3 +73,13 @@ def test_hits(store, count):
     store.call("SET hits 1 EX 60")
     count(store)
     assert store.call("GET hits") == "2"
+
+
+def test_profile(store):
+    store.call("HSET profile name ann", "SET name ann")
+    profile = app.Profile(store)
+    profile.save_in_place()
+    profile.save_by_renaming()
+    profile.replace("ann")
+    profile.rebuild()
+    assert store.call("HGET profile name") == "ann"

@@ -62,7 +62,7 @@ def record(request):
         calls = []
         with recorder.recording():
             yield calls
-        for function, number, _, _, result, _ in recorder.calls:
+        for function, number, _, _, result, *_ in recorder.calls:
             if function in vars(app):  # The garbage collector can call the finalizers of other packages.
                 calls.append((function, number, result))
 
