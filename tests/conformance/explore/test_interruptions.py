@@ -56,7 +56,10 @@ def test_a_handler_that_loses_a_job_is_found_and_replayed(project):
 
 def test_two_winners_are_found_and_a_lock_is_accepted(project):
     report = explore(project, "--faults race", "redis_cases.py", "-k", "claim or deposit")
-    assert rules_of(report["findings"]) == {"race in claim_after_check at redis:SET#1"}
+    assert rules_of(report["findings"]) == {
+        "race in claim_after_check at redis:SET#1",
+        "race in claim_on_busy_machine at redis:SET#1",
+    }
     assert (report["suspicions"], report["complete"]) == ([], True)
 
 

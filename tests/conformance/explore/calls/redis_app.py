@@ -6,6 +6,7 @@ Its minimal Redis clients use database 3, and cannot detect a fork.
 import asyncio
 import os
 import socket
+import subprocess
 import threading
 import time
 import uuid
@@ -71,6 +72,13 @@ def claim_after_check(store):
         return False
     store.call("SET owner me")
     return True
+
+
+def claim_on_busy_machine(store):
+    is_second_call = store.call("INCR calls") == "2"
+    if is_second_call:  # The whole process gets no CPU time for a second.
+        subprocess.run(["sh", "-c", "kill -STOP $PPID; sleep 1; kill -CONT $PPID; sleep 0.05"], check=True)
+    return claim_after_check(store)
 
 
 def deposit_under_lock(store):

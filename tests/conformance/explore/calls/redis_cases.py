@@ -62,6 +62,11 @@ def test_claim(store):
     assert app.claim_after_check(store)
 
 
+def test_claim_on_busy_machine(store):
+    store.call("DEL owner")
+    assert app.claim_on_busy_machine(store)
+
+
 def test_deposit(store):
     store.call("SET balance 0")
     app.deposit_under_lock(store)
