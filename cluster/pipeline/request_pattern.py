@@ -50,7 +50,9 @@ class RequestPattern(NamedTuple):
         """Raises ValueError if the pattern can match none of these operations, which are listed by protocol."""
         protocols = list(filter(self.matches_protocol, operations))
         if not protocols:
-            raise ValueError(f"no protocol matches {self.protocol!r}; there are: {', '.join(sorted(operations))}")
+            advice = "; http needs the gateway, or --http" if self.protocol == "http" else ""
+            known = ", ".join(sorted(operations))
+            raise ValueError(f"no protocol matches {self.protocol!r}; there are: {known}{advice}")
         names = {name.lower(): name for protocol in protocols for name in operations[protocol]}
         if not any(fnmatchcase(name, self.operation) for name in names):
             nearest = [names[name] for name in get_close_matches(self.operation, names, n=3, cutoff=0.4)]
