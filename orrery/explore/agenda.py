@@ -23,6 +23,7 @@ NO_REQUESTS_ALONE = "it sends no requests when it runs alone"
 NO_FAULTS = "none of its requests can get the selected faults"
 NEEDS_OTHERS = "it passed in the suite, but not alone on a new cluster; it needs other tests, or is flaky"
 MISSING = "another process of the runner did not collect it; its name may be random"
+FLAKY = "it has failed regardless of the fault; it is flaky, or a killed run has left a file, such as a lock"
 _SKIP_REASONS = {"failed": FAILS, "hang": HANGS, "skipped": SKIPPED, "missing": MISSING}
 """The reason to skip a test, by the status of its run in the suite."""
 _BASELINE_SKIP_REASONS = {"missing": MISSING, "skipped": SKIPPED}
@@ -152,6 +153,7 @@ class Agenda:
         self._exploration.reruns.append(rerun)
         if rerun.outcome == "flaky":
             self._confirmations = FLAKY_SUITE_CONFIRMATIONS
+            self._add_omission(rerun.test, FLAKY)
         if rerun.outcome == "not-reached" and rerun.message:
             self._add_omission(rerun.test, rerun.message)
 

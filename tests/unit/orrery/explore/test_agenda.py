@@ -47,12 +47,13 @@ def test_a_failure_is_confirmed_without_and_with_the_rule(runs, outcome):
     assert [entry.message for entry in rerun.requests] == [""] * rerun.is_finding
 
 
-def test_a_flaky_rerun_raises_the_number_of_confirmations():
-    agenda = Agenda(Exploration(command=[]), SETTINGS)
+def test_a_flaky_rerun_is_an_omission_and_raises_the_number_of_confirmations():
+    agenda = Agenda(exploration := Exploration(command=[]), SETTINGS)
     run = passing(request("redis:INCR:a"), request("redis:INCR:b"))
     agenda.add_test(TARGET, run)
     agenda.add_baseline(agenda.take(), Baseline(TARGET, run, forks=True))
     agenda.add_rerun(run_trial(ScriptedRunner(FAILS, FAILS), SETTINGS, *agenda.take()))
+    assert exploration.incomplete_tests == {TARGET.name: [reasons.FLAKY]}
     assert run_trial(ScriptedRunner(FAILS, PASSES, FAILS, FAILS, PASSES), SETTINGS, *agenda.take()).outcome == "flaky"
 
 
