@@ -29,7 +29,10 @@ _TRANSPORT_TEXT = re.compile(
 )
 _TIMEOUT_TYPE = re.compile(r"Timeout|TimedOut|DeadlineExceeded|^(?:timeout|Empty)$")
 _TIMEOUT_TEXT = re.compile(r"Timeout(?:Error|Exception)|TIMED_?OUT|(?i:timed out|i/o timeout|deadline[ _]?exceeded)")
-_SERVER_ERROR = re.compile(r"(?i:status|response|http)[^\n0-9]{0,16}\b50[0234]\b|\b50[0234] = [^\n]{0,16}(?i:response)")
+_SERVER_ERROR = re.compile(
+    r"(?i:status|response|http)[^\n0-9]{0,16}\b50[0234]\b|\b50[0234] = [^\n]{0,16}(?i:response)"
+    r'|, got 50[0234] "[A-Z]'  # supertest
+)
 _SQL_SESSION_TEXT = re.compile(
     r"(?:connection|cursor) already closed|InterfaceError: network error|SSL SYSCALL error|Connection terminated"
     r"|is not queryable|conn closed|I/O error occurred while sending to the backend|Query read timeout"

@@ -26,3 +26,8 @@ def test_a_short_injected_message_counts_only_as_that_of_an_exception():
     faulted = replace(request("iceberg:loadTable"), fault="error", message="Slow down")
     assert mentions_fault("IcebergError: Slow down\n  at load", "error", faulted)
     assert not mentions_fault("expected 'Slow down' to be 'Stop'", "error", faulted)
+
+
+def test_a_server_error_that_supertest_rejects_is_recognized():
+    assert mentions_fault('Error: expected 200 "OK", got 503 "Service Unavailable"', "error", None)
+    assert not mentions_fault("want 1000, got 500", "error", None)
