@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from cluster.pipeline.log_entry import LogEntry
+from orrery.explore.evidence import accumulates
 from orrery.explore.interruptions.experiment import Record, Result
 from orrery.explore.interruptions.points import count_writes, is_lasting_write
 from orrery.explore.names import without_generated_parts, without_numbers
@@ -44,6 +45,8 @@ def judge_recovery(record: Record, once: Sequence[Record], twice: Sequence[Recor
     if not differences:
         if losses := _find_losses(record, once):
             return Verdict("wrong-state", losses, RESTORED_FROM_MEMORY)
+        if repeats := _find_repeated_http_writes(record, twice):
+            return Verdict("wrong-state", repeats)
         return _accept(record, once, twice)
     has_lost_data = any(not difference.actual for difference in differences)
     doubt = ""
@@ -145,6 +148,28 @@ def _find_losses(record: Record, once: Sequence[Record]) -> list[Difference]:
     for place, fields in lost.items():
         differences += describe_differences(place, Counter(), Counter([tuple(fields)]), limit=1)
     return differences
+
+
+def _find_repeated_http_writes(record: Record, twice: Sequence[Record]) -> list[Difference]:
+    """Compares the numbers of POST and PATCH requests without an idempotency key, since a server's data is unknown."""
+    actual = _count_http_writes(record)
+    expected = Counter[str]()
+    for reference in twice:
+        expected |= _count_http_writes(reference)
+    return [
+        Difference(place, f"requests={count}", f"requests={expected[place]}")
+        for place, count in actual.items()
+        if count > expected[place] > 0
+    ]
+
+
+def _count_http_writes(record: Record) -> Counter[str]:
+    counts = Counter[str]()
+    for entry in (*record.first_requests, *record.second_requests):
+        if entry.protocol == "http" and accumulates(entry):
+            path = without_generated_parts(" ".join(entry.resources))
+            counts[f"http:{entry.operation} {path}"] += 1
+    return counts
 
 
 def _list_lasting_fields(state: State | None) -> set[tuple[str, Field]]:

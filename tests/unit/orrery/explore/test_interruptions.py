@@ -155,6 +155,18 @@ def test_a_leftover_of_a_call_that_creates_nothing_is_a_finding():
     assert verdicts.judge_recovery(lock, [record([])], [record([])]).outcome == "wrong-state"
 
 
+def test_a_recovery_may_repeat_a_post_only_with_an_idempotency_key_or_if_a_second_call_does():
+    def judge(charge, charges_of_two_calls):
+        once = record([DONE], requests=[charge])
+        twice = record([DONE], requests=[charge] * charges_of_two_calls)
+        return verdicts.judge_recovery(record([DONE], requests=[charge] * 2), [once], [twice])
+
+    charge = write("http:POST:/charges", is_idempotent=False)
+    assert judge(charge, 1).differences == [Difference("http:POST /charges", "requests=2", "requests=1")]
+    assert judge(charge, 2).outcome == "tolerated"
+    assert judge(write("http:POST:/charges", is_idempotent=True), 1).outcome == "tolerated"
+
+
 def deposits(balance, count, **results):
     return record([task(balance=balance)], requests=[write("redis:SET:balance")] * count, **results)
 
