@@ -46,7 +46,14 @@ class FindingKey(NamedTuple):
         """Returns the key that all requests of the rule's pattern share."""
         if isinstance(self.rule, str):
             return self
-        return self._replace(rule=self.rule._replace(nth=0))
+        return self._replace(rule=self.rule._replace(nth=0, sender=""))
+
+    def may_have_been(self, entry: "FindingKey") -> bool:
+        """Returns whether the rule names a function, and an entry can be release 0.5's plain `#NTH` for it."""
+        if isinstance(self.rule, str) or isinstance(entry.rule, str):
+            return False
+        is_later_request = entry.rule.nth > 1 and not entry.rule.sender
+        return bool(self.rule.sender) and is_later_request and self.without_nth() == entry.without_nth()
 
 
 class AcceptedFindings:
@@ -103,6 +110,9 @@ class AcceptedFindings:
         key = FindingKey.of(rerun.test, rerun.rule)
         if key in self._reasons or rerun.test == command:
             return self._reasons.get(key)
+        for entry, reason in self._reasons.items():
+            if key.may_have_been(entry):
+                return reason
         return self._reasons_without_nth.get(FindingKey.of(command, rerun.rule).without_nth())
 
     def add(self, reruns: Iterable[Rerun]) -> int:

@@ -199,6 +199,12 @@ def test_an_invalid_file_names_the_line(text, message):
         Reporter(accepted="a.toml")
 
 
+@pytest.mark.parametrize(("nth", "code"), [(1, 1), (3, 0)])
+def test_an_entry_for_a_later_request_accepts_the_rule_that_names_its_function(nth, code):
+    Reporter(accept=True).finish(exploration(rerun(rule=f"redis:EVAL:jobs#{nth} drop-response")))
+    assert Reporter().finish(exploration(rerun(rule="redis:EVAL:jobs#1@Consumer.ack drop-response"))) == code
+
+
 def test_a_named_file_must_exist():
     with pytest.raises(OperatorError, match=r"cannot read a\.toml"):
         Reporter(accepted="a.toml")
