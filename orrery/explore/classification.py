@@ -18,6 +18,7 @@ from orrery.explore.observation import ErrorText, Failure, Observation
 from orrery.explore.planning import (
     DELAY_S_MAX,
     FAILURE_KINDS,
+    LONG_EXPIRY_S_MAX,
     UNLIMITED_KINDS,
     action_of,
     hints_of,
@@ -77,9 +78,16 @@ def classify(
 
 def has_time_limit(rule: Rule, baseline: Observation) -> bool:
     """Returns whether the test, or the request that gets the fault, states how long the wait may take."""
+    return bool(find_own_timeout_s(rule, baseline)) or baseline.limits_duration
+
+
+def find_own_timeout_s(rule: Rule, baseline: Observation) -> float:
+    """Returns the timeout of the blocking read that gets the fault, or 0 if it has none that a rerun can wait for."""
     position = find_faulted_position(rule, baseline)
-    has_own_timeout = position is not None and bool(hints_of(baseline.requests[position]).block_s)
-    return has_own_timeout or baseline.limits_duration
+    if position is None:
+        return 0.0
+    timeout_s = hints_of(baseline.requests[position]).block_s or 0.0
+    return timeout_s if timeout_s <= LONG_EXPIRY_S_MAX else 0.0
 
 
 def _repeats_http_write(evidence: Evidence) -> bool:

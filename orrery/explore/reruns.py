@@ -9,7 +9,7 @@ import msgspec
 from cluster.pipeline.faults.rule import DROP_RESPONSE, SILENCE, Rule
 from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.outcomes import RECEIVED
-from orrery.explore.classification import Verdict, classify, has_time_limit
+from orrery.explore.classification import Verdict, classify, find_own_timeout_s, has_time_limit
 from orrery.explore.command_output import failure_of_command
 from orrery.explore.evidence import accumulates, find_faulted_position, has_missed_sender
 from orrery.explore.job_cluster import JobCluster
@@ -84,6 +84,8 @@ def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Tri
 
 def _run(runner: Runner, baseline: Baseline, rule: Rule, patience_s: float) -> Observation:
     limit_s = baseline.run.duration_s + rule.delay_s + patience_s
+    if rule.kind == SILENCE:  # A correct client gives up only after the request's own timeout.
+        limit_s += find_own_timeout_s(rule, baseline.run)
     run = runner.run(baseline.target, rule.text, limit_s, forks=baseline.forks)
     for _ in range(SENDER_RETRIES_MAX):
         if has_missed_sender(rule, run):

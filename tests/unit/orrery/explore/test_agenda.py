@@ -214,6 +214,14 @@ def test_a_plan_that_was_cut_short_is_recorded(requests, reason):
     assert recorded.startswith(reason)
 
 
+def test_a_silence_outlasts_the_timeout_of_a_blocking_read():
+    baseline = passing(request("redis:BLPOP:a", ("silence",), block_s=50))
+    runner = ScriptedRunner(passing(request("redis:BLPOP:a", ("silence",), fault="silence")))
+    rerun_of(runner, baseline)
+    [(_, limit_s, _)] = runner.calls
+    assert limit_s == 50 + SETTINGS.hang_after_s
+
+
 def test_a_request_that_follows_the_end_of_a_silence_is_no_retry():
     baseline = passing(request("redis:GET:a", ("silence",)))
     requests = request("redis:GET:a", ("silence",), fault="silence"), request("redis:GET:a", ("silence",), time=30.1)

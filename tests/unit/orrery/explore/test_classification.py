@@ -299,6 +299,7 @@ def test_a_delay_that_exceeds_the_tests_own_limit_shows_a_missing_timeout():
         (passing(write()), "tolerated"),
         (passing(write(block_s=0)), "tolerated"),
         (passing(write(block_s=1)), "hang"),
+        (passing(write(block_s=400)), "tolerated"),
         (passing(write(), limits_duration=True), "hang"),
     ],
 )
