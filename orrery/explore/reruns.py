@@ -179,10 +179,10 @@ def _describe_rerun(settings: Settings, baseline: Baseline, rule: Rule, run: Obs
         rerun.message = failure.message
         rerun.location = failure.location
         rerun.output = failure.output if is_reported else ""
-        if verdict.outcome == "not-reached":  # The agenda lists this message as an omission.
-            rerun.message = f"other functions got the fault that was meant for {rule.sender}"
     elif rerun.is_finding:
         rerun.message = "the test passes, but the server got the request twice without an idempotency key"
+    if verdict.outcome == "not-reached" and rule.sender:  # The agenda lists this message as an omission.
+        rerun.message = f"{rule.sender} did not get the fault that was meant for it"
     if is_reported:
         rerun.requests = requests_around_fault(run.requests)
     return rerun

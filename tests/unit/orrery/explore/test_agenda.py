@@ -234,3 +234,11 @@ def test_a_test_without_trials_in_the_suite_is_planned_from_its_run_alone():
     agenda.add_test(TARGET, passing(request("redis:GET:marker", ["error"])))
     agenda.add_baseline(agenda.take(), Baseline(TARGET, PASSES, forks=True))
     assert isinstance(agenda.take(), TrialTask)
+
+
+def test_a_fault_that_misses_its_function_is_an_omission_even_if_the_test_passes():
+    (trial,) = plan(TARGET.name, PASSES, PASSES)
+    trial = replace(trial, rule="redis:INCR:a#1@ack drop-response")
+    missed = passing(request("redis:INCR:a", fault="drop-response"))
+    rerun = run_trial(ScriptedRunner(missed, missed, missed), SETTINGS, Baseline(TARGET, PASSES, forks=True), trial)
+    assert (rerun.outcome, rerun.message) == ("not-reached", "ack did not get the fault that was meant for it")
