@@ -126,7 +126,7 @@ def run(
         tests_from=Path(tests_from) if tests_from else None,
         test_command=_parse_template(test_command) if test_command else (),
         is_whole_command=whole_command,
-        explores_races=races or RACE in faults or only.startswith(f"{RACE} in "),
+        explores_races=races or RACE in faults or only.startswith(("race in ", "expiry in ")),
         recover_command=recover,
         check_command=check,
         only_rule=only,
