@@ -29,7 +29,8 @@ def test_a_crash_is_found_in_synchronous_and_asynchronous_calls(project):
     assert set(findings) == {
         "crash in lock_in_two_steps at redis:EXPIRE#1",
         "crash in Bank.transfer at redis:INCRBY#1",
-    }
+    }, json.dumps(report)
+    assert len(report["incomplete_tests"]) == 1, json.dumps(report)
     [(test, [reason])] = report["incomplete_tests"].items()
     assert (test, "a thread" in reason) == ("redis_cases.py::test_thread", True)
     transfer = findings["crash in Bank.transfer at redis:INCRBY#1"]
