@@ -94,9 +94,8 @@ class RequestLog(Interceptor):
             self._spans.record_root_span(request)
         operation = request.operation
         is_write = operation.is_write if request.is_write is None else request.is_write
-        # The clocks are read together, so that requests that arrive microseconds apart keep their order.
         entry = LogEntry(
-            time=round(self._clock.wall_s() - (self._clock.monotonic_s() - request.started_s), 6),
+            time=round(request.started_s + self._read_wall_offset_s(), 6),
             node=self._node,
             connection=request.connection,
             user=clip_name(request.user),
@@ -123,6 +122,12 @@ class RequestLog(Interceptor):
         self._bytes += len(encoded)
         while self._bytes > BUFFER_BYTES_MAX:
             self._bytes -= len(self._entries.popleft())
+
+    def _read_wall_offset_s(self) -> float:
+        """Reads the clocks twice. A pause of the process between them lowers the offset, and would reorder requests."""
+        first_s = self._clock.wall_s() - self._clock.monotonic_s()
+        second_s = self._clock.wall_s() - self._clock.monotonic_s()
+        return max(first_s, second_s)
 
     def read(self, start: int | None) -> LogPage:
         """Returns the entries from the number `start`, as many as fit in a page. None returns no entries."""

@@ -2,6 +2,7 @@
 
 import json
 import random
+import time
 
 import pytest
 
@@ -199,3 +200,13 @@ async def test_health_checks_are_logged_only_if_they_fail():
     for outcome in "received", "cancelled", "ok", "failed":
         ClientRequest(watch, "127.0.0.1:9").finish(outcome)
     assert [each["outcome"] for each in node.entries()] == ["failed"]
+
+
+async def test_a_pause_between_the_readings_of_the_clocks_does_not_move_a_request(monkeypatch):
+    node = Node(record=True)
+    start_s = time.time()
+    early_readings = [start_s - 60]
+    monkeypatch.setattr(SystemClock, "wall_s", lambda _: early_readings.pop() if early_readings else time.time())
+    node.send("seat")
+    [entry] = node.entries()
+    assert (early_readings, entry["time"] > start_s - 1) == ([], True)
