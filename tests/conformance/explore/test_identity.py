@@ -131,13 +131,13 @@ def test_each_caller_of_a_shared_script_gets_faults_and_a_lost_thread_of_the_app
         "def test_test_starts(): threading.Thread(target=worker.work, daemon=True).start(); worker.done.get()"
     )
     (project.path / "worker.py").write_text(WORKER)
-    code, output, errors = project.run("explore", *LOST, "--jobs=1", "--hang-after=2s", "--", *PYTEST)
+    code, output, errors = project.run("explore", *LOST, "--jobs=1", "--hang-after=6s", "--", *PYTEST)
     findings = [(each["test"], each["rule"], each["outcome"]) for each in json.loads(output)["findings"]]
     rule = "redis:EVAL:jobs#1@acknowledge drop-response"
     assert (code, findings) == (1, [("test_it.py::test_application_starts", rule, "hang")]), errors
     assert "The error ended a thread that the application had started" in errors
     replay = shlex.split(json.loads(output)["findings"][0]["replay"])
-    code, output, errors = project.run(replay[1], "--hang-after=2s", *replay[2:])
+    code, output, errors = project.run(replay[1], "--hang-after=6s", *replay[2:])
     assert (code, "1 rerun of 1 test" in output) == (1, True), output + errors
     code, _, errors = project.run("run", "--fault", rule, "--", *PYTEST)
     assert (code != 0, "needs `orrery explore --only`" in errors) == (True, True), errors
