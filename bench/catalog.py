@@ -438,6 +438,17 @@ BENCHMARKS = {
         "--tests 1 --rounds 1 --report-only",
         timeout_s=900,
     ),
+    "explore-shop": Benchmark(
+        "Time to find bugs",
+        "bench.explore.shop",
+        "This version and release 0.5 explore that release's copy of `examples/shop`, with their default options. The "
+        "time ends when each of the eight tests has a finding. The versions alternate for three rounds. The goal is "
+        "a third of the release's time.",
+        "--report-only",
+        "--rounds 1 --report-only",
+        (needs.SHOP,),
+        timeout_s=1200,
+    ),
     "graph": Benchmark(
         "Property graph",
         "bench.graph",

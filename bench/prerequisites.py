@@ -68,6 +68,7 @@ PROMETHEUS = Prerequisite("Prometheus", "prometheus", "apt-get install prometheu
 REDIS = Prerequisite("Redis", "redis-server", "apt-get install redis-server", "--version")
 REDIS_TOOLS = Prerequisite("redis-benchmark", "redis-benchmark", "apt-get install redis-tools")
 SEAWEEDFS = Prerequisite("SeaweedFS", "build/seaweedfs/bin/weed", "make seaweedfs-peer", "version")
+SHOP = Prerequisite("the packages of the shop", "build/examples/shop/bin/pytest", "make shop-packages")
 STORAGE_PEERS = Prerequisite("the RocksDB and LMDB environment", "build/peers/bin/python", "make peers")
 SUITES = Prerequisite("the projects' test suites", "build/bench-suites/.stamp", "make suite-sources")
 TASKSET = Prerequisite("taskset", "taskset", "apt-get install util-linux")
