@@ -5,7 +5,7 @@
 # deploy/base-image builds one. If containers cannot reach a package registry, run deploy/wheels first: it puts the
 # locked packages into build/wheels, and the build downloads nothing.
 #
-# WITH=postgres adds Patroni, and Debian's PostgreSQL unless BASE already has a server.
+# WITH=postgres adds Patroni, and Debian's PostgreSQL unless BASE already has a server. POSTGRES=16 requests that major version.
 ARG BASE=python:3.11-slim
 
 FROM ${BASE} AS builder
@@ -38,22 +38,11 @@ RUN set -eu; \
         --no-deps --use-pep517 --no-build-isolation $from --wheel-dir /built -r "/wheels/$WITH.lock"; \
     /environments/runtime/bin/python -m pip install --quiet --no-cache-dir --disable-pip-version-check \
         --no-compile --no-index /built/*.whl
-COPY proto proto
-COPY tools/proto.py tools/proto.py
-RUN /environments/proto/bin/python tools/proto.py
-COPY structures structures
-COPY runtime runtime
-COPY storage storage
-COPY net net
-# cluster/pb already has the generated stubs; .dockerignore excludes those of the checkout.
-COPY cluster cluster
-COPY services services
-# The default rules of the telemetry service are a symbolic link to this file, which `cp -L` follows.
-COPY deploy/prometheus/alerts.yml deploy/prometheus/alerts.yml
-COPY lab lab
-COPY plugin plugin
-COPY orrery orrery
-COPY pyproject.toml LICENSE ./
+# The context is a checkout without the files that .dockerignore excludes, or the one that `orrery container --build`
+# assembles from an installed wheel. The wheel's package `orrery` contains the layers and the stubs.
+COPY . .
+RUN [ ! -d proto ] || /environments/proto/bin/python tools/proto.py
+# The default rules of the telemetry service are a symbolic link into deploy/, which `cp -L` follows.
 # The application runs from its sources, not from a wheel: a .pth file is all that its environment needs to know.
 # The last command compiles all bytecode, except in large directories of the dependencies that Orrery does not import.
 RUN set -eu; \
@@ -63,7 +52,8 @@ RUN set -eu; \
     rm -rf "$packages"/pip "$packages"/pip-* "$packages"/setuptools* "$packages"/pkg_resources "$packages"/_distutils_hack \
         "$packages"/distutils-precedence.pth; \
     mkdir /opt/orrery/app; \
-    cp -rL structures runtime storage net cluster lab plugin services orrery pyproject.toml LICENSE /opt/orrery/app/; \
+    cp -rL orrery pyproject.toml LICENSE /opt/orrery/app/; \
+    [ -d orrery/_layers ] || cp -rL structures runtime storage net cluster lab plugin services /opt/orrery/app/; \
     echo /opt/orrery/app >"$packages/orrery.pth"; \
     printf '%s\n' '#!/opt/orrery/venv/bin/python' 'import sys' 'from orrery.main import main' 'sys.exit(main())' \
         >/opt/orrery/venv/bin/orrery; \
@@ -76,15 +66,10 @@ FROM ${BASE}
 RUN command -v curl >/dev/null && command -v jq >/dev/null \
     || { apt-get update -qq && apt-get install -y -qq --no-install-recommends curl jq && rm -rf /var/lib/apt/lists/*; } \
     || echo "warning: the image lacks curl or jq"
-# The package would otherwise create a database cluster of its own.
 ARG WITH=
-RUN set -eu; \
-    [ "$WITH" = postgres ] && ! ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || exit 0; \
-    mkdir -p /etc/postgresql-common/createcluster.d; \
-    echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/orrery.conf; \
-    apt-get update -qq; \
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends postgresql; \
-    rm -rf /var/lib/apt/lists/*
+ARG POSTGRES=
+COPY deploy/install-postgres /opt/orrery/install-postgres
+RUN [ "$WITH" != postgres ] || sh /opt/orrery/install-postgres $POSTGRES
 COPY --from=builder /opt/orrery /opt/orrery
 COPY deploy/healthy /opt/orrery/healthy
 COPY deploy/awslocal /opt/orrery/venv/bin/awslocal

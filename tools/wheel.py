@@ -14,6 +14,11 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 _IMPORT = re.compile(r"^( *+)(?:from ((\w++)[\w.]*+) import |import ((\w++)[\w.]*+)( as )?)", re.MULTILINE)
+_IMAGE_FILES = (
+    *("deploy/Dockerfile", "deploy/awslocal", "deploy/healthy", "deploy/install-postgres", "pyproject.toml", "LICENSE"),
+    *(f"requirements/{name}.lock" for name in ("aws-cli", "extras/postgres", "proto", "runtime")),
+)
+"""The files that `orrery container --build` needs besides the package."""
 
 
 class Hook(BuildHookInterface[Any]):
@@ -39,6 +44,10 @@ class Hook(BuildHookInterface[Any]):
         shutil.copy(root / "tools/wheel_layers.py", layers / "__init__.py")
         with (package / "__init__.py").open("a", encoding="utf-8") as file:
             file.write("\nfrom orrery import _layers\n")
+        for name in _IMAGE_FILES:
+            target = package / "_image" / name
+            target.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(root / name, target)
         build_data["force_include"][str(package)] = "orrery"
 
 

@@ -19,7 +19,8 @@ from net.http.address import check_address
 from orrery.addresses.port_ranges import reserve_ports
 from orrery.addresses.standard_ports import chosen_numbers
 from orrery.cli.logs import LogFollower, format_log_line
-from orrery.container.configuration import container_project
+from orrery.container.configuration import KAFKA_VARIABLE, console_port, container_project
+from orrery.container.image import build_image
 from orrery.project.binding import record_new_cluster
 from orrery.project.file import Project
 from orrery.project.options import ClusterOptions, combine_options
@@ -35,7 +36,6 @@ from plugin.local.state import ClusterDirectory, ClusterState, write_atomically
 from runtime.terminal import print_error
 
 HOST = "127.0.0.1"
-KAFKA_VARIABLE = "ORRERY_KAFKA_ADDRESS"
 SCRIPT_TOOLS = "/opt/orrery/aws-cli/bin"
 """The image's directory with the AWS CLI, and with a Python that has boto3."""
 READY_LINE = "Ready."
@@ -50,14 +50,23 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         metavar="HOST:PORT",
         help="in a running container, set the address at which its Kafka port is published, and exit",
     )
+    command.add_argument("--build", action="store_true", help="build the image with Docker, and exit")
+    command.add_argument(
+        "--postgres", metavar="MAJOR", type=int, help="with --build, add this version of PostgreSQL, such as 17"
+    )
     command.add_argument(
         "--insecure", action="store_true", help="accept that the standard ports are open to the container's networks"
     )
     add_data_dir(command, "the cluster's directory")
 
 
-def run(advertise_kafka: str | None, insecure: bool, data_dir: str) -> int:
+def run(advertise_kafka: str | None, build: bool, postgres: int | None, insecure: bool, data_dir: str) -> int:
     """Runs the cluster until SIGTERM, and returns the exit code. Raises OperatorError."""
+    if build:
+        build_image(postgres)
+        return 0
+    if postgres is not None:
+        raise OperatorError("--postgres needs --build", code=2)
     directory = ClusterDirectory(data_dir)
     if advertise_kafka is not None:
         if "broker" not in directory.require_state().services:
@@ -84,9 +93,18 @@ def run(advertise_kafka: str | None, insecure: bool, data_dir: str) -> int:
         apply_create(directory, state, project, print_log)
         admin_ports = [node.ports["admin"] for node in cluster_nodes(state)]
         write_atomically(health_file, "".join(f"{port}\n" for port in admin_ports))
+        if state.public_console_port:
+            _start_console(supervisor)
         _print_ready(state)
         _watch(supervisor, print_log)
     return 0
+
+
+def _start_console(supervisor: Supervisor) -> None:
+    """Starts the console, and prints its URL for a host that publishes the same port."""
+    with supervisor.directory.locked_state() as state:
+        url = supervisor.start_console(state)
+    print(f"Console: {url}", flush=True)
 
 
 def _print_ready(state: ClusterState) -> None:
@@ -109,6 +127,7 @@ def _start(supervisor: Supervisor, project: Project, cleanup: ExitStack) -> tupl
     directory = supervisor.directory
     options = combine_options(project, None, None, None, None, (), authenticates=False)
     _require_servers(options)
+    public_console_port = console_port(os.environ)
     directory.create()
     if conflicts := find_conflicts(directory.root):
         raise OperatorError(f"{conflicts[0]} has the name of one of Orrery's files; use an empty volume")
@@ -119,12 +138,14 @@ def _start(supervisor: Supervisor, project: Project, cleanup: ExitStack) -> tupl
             raise OperatorError(f"the cluster in {directory.root} is already running")
         is_new = not supervisor.is_running_or_has_data(stored)
         if supervisor.can_move_ports(stored):
-            base = reservation.enter_context(reserve_ports(HOST, layout.PORT_SPAN, chosen_numbers(options.ports)))
+            avoided = chosen_numbers(options.ports) | {public_console_port}
+            base = reservation.enter_context(reserve_ports(HOST, layout.PORT_SPAN, avoided))
         dev = True if is_new and options.dev is None else options.dev
         state = supervisor.prepare_state(
             options.services, HOST, base, "small", settings=options.settings, dev=dev, ports=options.ports
         )
         state.ports_are_public = True
+        state.public_console_port = public_console_port
         if "broker" in state.services:
             _configure_kafka(directory, state)
         if is_new:

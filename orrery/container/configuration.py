@@ -1,5 +1,6 @@
 """Builds the container's project from a mounted project file, LocalStack's init folders and the environment."""
 
+import re
 import tempfile
 from collections.abc import Mapping
 from pathlib import Path
@@ -9,10 +10,13 @@ from orrery.project.file import Project, load_project
 from orrery.supervision import layout
 from plugin.errors import OperatorError
 from plugin.local.discovery import PROJECT_FILE
+from plugin.local.nodes import PORT_MAX
 from runtime.terminal import print_error
 
 MOUNTED_PROJECT = Path("/etc/orrery", PROJECT_FILE)
 INIT_FOLDERS = (Path("/docker-entrypoint-initaws.d"), Path("/etc/localstack/init/ready.d"))
+KAFKA_VARIABLE = "ORRERY_KAFKA_ADDRESS"
+CONSOLE_PORT_VARIABLE = "ORRERY_CONSOLE_PORT"
 DEFAULT_SERVICES = ("cache", "broker", "objects", "documents", "scheduler", "notifications")
 """Redis, Kafka, all AWS APIs and the mail catcher."""
 _ACCEPTED_SETTINGS = ("ORRERY_LOG__", "ORRERY_ADMIN__LISTEN")
@@ -49,6 +53,14 @@ def container_project(environment: Mapping[str, str]) -> Project:
         # The regions come first, because other entries can refer to them. They also override the file's values.
         project.env = regions | project.env | regions
     return project
+
+
+def console_port(environment: Mapping[str, str]) -> int:
+    """Returns the port of the console, or 0 if the container has no console. Raises OperatorError."""
+    text = environment.get(CONSOLE_PORT_VARIABLE) or "0"
+    if not re.fullmatch("[0-9]{1,5}", text) or int(text) > PORT_MAX:
+        raise OperatorError(f"{CONSOLE_PORT_VARIABLE} must be a port number, not {text!r}", code=2)
+    return int(text)
 
 
 def _check_ignored_variables(environment: Mapping[str, str]) -> None:

@@ -5,6 +5,7 @@ import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from orrery.container.stack import OVERRIDE_FILE
 from orrery.init.compose import ComposeProject, read_compose
 from orrery.init.database_choice import keep_database_choice
 from orrery.init.draft import Replacement, to_template
@@ -45,11 +46,21 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         default=[],
         help="a compose file whose containers to replace; repeat it for override files",
     )
+    command.add_argument(
+        "--override",
+        action="store_true",
+        help=f"write {OVERRIDE_FILE} instead, which replaces the containers inside the compose project",
+    )
     command.add_argument("--print", dest="prints", action="store_true", help="print the file instead of writing it")
 
 
-def run(compose_files: list[str], prints: bool) -> int:
+def run(compose_files: list[str], override: bool, prints: bool) -> int:
     """Runs `orrery init`. Raises OperatorError."""
+    if override:
+        from orrery.init.override_command import write_override  # That module imports this one.
+
+        write_override(compose_files, prints=prints)
+        return 0
     if not prints and os.path.lexists(PROJECT_FILE):
         raise OperatorError(f"{PROJECT_FILE} already exists; `orrery init --print` shows what would be written")
     if compose_files:

@@ -49,6 +49,9 @@ class Container:
     """The files of its secrets, by their path in the container."""
     host_names: list[str] = field(default_factory=list)
     """The names by which other containers reach it."""
+    container_name: str = ""
+    networks: list[str] = field(default_factory=list)
+    """The networks that it names. Without any, it is on the default network."""
     links: dict[str, str] = field(default_factory=dict)
     """The containers that it reaches under an alias, by that alias."""
     depends_on: list[str] = field(default_factory=list)
@@ -224,6 +227,9 @@ class _ComposeFile:
     def _merge_host_names(self, container: Container, fields: Mapping[str, Node]) -> None:
         for key in ("container_name", "hostname"):
             container.host_names += self._names(fields.get(key), f"`{key}`")
+        if "container_name" in fields:
+            container.container_name = self._text(fields["container_name"], "`container_name`")
+        container.networks += self._names(fields.get("networks"), "`networks`")
         networks = fields["networks"].value if "networks" in fields else None
         if isinstance(networks, dict):
             for network in networks.values():

@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES, default_services, require_installed
-from cluster.deployment.topology import Address, Node
+from cluster.deployment.topology import Address, Node, join_address
 from orrery.addresses.ports import port_unavailable_reason
 from orrery.addresses.stable_addresses import find_shared_port_conflicts
 from orrery.addresses.standard_ports import (
@@ -41,7 +41,14 @@ from plugin.admin_client import Unreachable, admin_request
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive, is_process_suspended, process_start_time
 from plugin.local.locks import wait_for_release
-from plugin.local.nodes import cluster_nodes, console_address, console_url_with_key, read_console_key, resolve_node
+from plugin.local.nodes import (
+    cluster_nodes,
+    console_address,
+    console_url_with_key,
+    has_public_console,
+    read_console_key,
+    resolve_node,
+)
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState, write_atomically
 from runtime.loopback import is_loopback
 from runtime.toml_writer import Value
@@ -339,6 +346,8 @@ class Supervisor:
     def start_console(self, state: ClusterState) -> str:
         """Starts the console unless it is running, and returns its URL with the key. Raises OperatorError."""
         address = console_address(state)
+        if has_public_console(state):
+            address = join_address("0.0.0.0", state.public_console_port)  # noqa: S104
         create_key_file(self.directory.console_key)
         read_console_key(self.directory)
         nodes = cluster_nodes(state)

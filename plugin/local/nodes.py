@@ -56,7 +56,15 @@ def console_address(state: ClusterState) -> Address:
 
 def console_url(state: ClusterState) -> str:
     """Returns the URL of the web console."""
-    return f"{'https' if state.certificates else 'http'}://{console_address(state)}/"
+    address = console_address(state)
+    if has_public_console(state):
+        address = join_address(state.host, state.public_console_port)
+    return f"{'https' if state.certificates else 'http'}://{address}/"
+
+
+def has_public_console(state: ClusterState) -> bool:
+    """Returns whether the console listens on all interfaces of a container."""
+    return state.ports_are_public and bool(state.public_console_port)
 
 
 def read_console_key(directory: ClusterDirectory) -> str:

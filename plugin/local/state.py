@@ -84,6 +84,8 @@ class ClusterState:
     """The standard ports that were moved or turned off, by name. None if the cluster serves no standard ports."""
     ports_are_public: bool = False
     """Whether the standard ports listen on all interfaces, as in a container. The nodes' own ports never do."""
+    public_console_port: int = 0
+    """With `ports_are_public`, the port on which the console listens on all interfaces, or 0."""
     is_temporary: bool = False
     """Whether the cluster belongs to `orrery run`, `orrery explore` or the fixtures, which delete it."""
     proxies_http: bool = False
@@ -222,7 +224,7 @@ class ClusterDirectory:
         document = {"format": version, **cast("dict[str, object]", asdict(state))}
         del document["unknown"]
         optional = ("member_ids", "left", "users_keys_file", "dev", "ports_are_public", "is_temporary", "proxies_http")
-        for name in optional:
+        for name in (*optional, "public_console_port"):
             if not document[name]:
                 del document[name]  # Release 0.2 rejects unknown fields.
         if state.ports is None:

@@ -118,6 +118,13 @@ postgres-compose-test: setup ## test PostgreSQL in compose and in the single con
 	@$(MAKE) --no-print-directory image WITH=postgres IMAGE=orrery-postgres:local
 	@ORRERY_IMAGE=orrery-postgres:local $(PYTEST) tests/compose/postgres_suite.py
 
+# The major version of PostgreSQL in the image of `make override-test`.
+POSTGRES ?= 17
+
+override-test: setup ## test `orrery init --override` with Docker Compose (BASE=... as for `make image WITH=postgres`)
+	@ORRERY_BASE=$(BASE) $(BIN)/orrery container --build --postgres $(POSTGRES)
+	@ORRERY_POSTGRES=$(POSTGRES) $(PYTEST) tests/compose/test_override.py
+
 deployments-test: setup ## run the containers of compose and Kubernetes with users as local processes (Linux)
 	@$(PYTEST) tests/deployments
 

@@ -92,3 +92,9 @@ def test_an_image_without_postgresql_names_the_build_argument(monkeypatch):
     monkeypatch.setattr("services.postgres.server.installation._inspect", lambda _: None)
     with pytest.raises(OperatorError, match="no server for postgres; build it with `--build-arg WITH=postgres`"):
         command._start(Mock(), container_project({"ORRERY_SERVICES": "redis,postgresql"}), ExitStack())
+
+
+@pytest.mark.parametrize("text", ["http", "65536", "-1"])
+def test_an_invalid_console_port_is_an_error(text):
+    with pytest.raises(OperatorError, match="ORRERY_CONSOLE_PORT must be a port number"):
+        configuration.console_port({"ORRERY_CONSOLE_PORT": text})

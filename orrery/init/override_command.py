@@ -1,0 +1,70 @@
+"""`orrery init --override`: writes compose.orrery.yml, and reports what the user must do."""
+
+import os
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from orrery.container.image import build_command
+from orrery.container.stack import OVERRIDE_FILE, up_command
+from orrery.init.command import HEADER, format_project
+from orrery.init.compose import ComposeProject, read_compose
+from orrery.init.draft import Replacement
+from orrery.init.override_file import format_override
+from orrery.init.override_plan import OverridePlan, plan_override
+from plugin.errors import OperatorError
+from runtime.terminal import escape_unprintable
+
+
+def write_override(files: Sequence[str], *, prints: bool) -> None:
+    """Writes or prints the override for the compose files. Raises OperatorError."""
+    if not files:
+        raise OperatorError("--override needs the compose file, as in `--from compose.yaml`", code=2)
+    project = read_compose([Path(file) for file in files], os.environ)
+    plan = plan_override(project)
+    outcome = [escape_unprintable(line) for line in _outcome_lines(project, plan)]
+    if not plan.total.services:
+        raise OperatorError("\n".join(["Orrery replaces none of the containers, so no file was written.", *outcome]))
+    project_text = format_project(plan.total).removeprefix(HEADER)
+    text = format_override(plan, project, files, project_text)
+    if prints:
+        print(text, *(f"# {line}" for line in outcome), sep="\n")
+        return
+    try:
+        with Path(OVERRIDE_FILE).open("x", encoding="utf-8") as file:
+            file.write(text)
+    except FileExistsError as error:
+        raise OperatorError(f"{OVERRIDE_FILE} already exists; --print shows what would be written") from error
+    print(f"Wrote {OVERRIDE_FILE}. Build the image once, and start the project:\n")
+    print(f"    {build_command(plan.postgres_major)}")
+    print(f"    {up_command(files)}\n")
+    print("The replaced services start with empty data. Their volumes are not used or changed.")
+    print("The service `orrery` logs the URL of the console, which also has the inbox.\n")
+    print(*outcome, sep="\n")
+
+
+def _outcome_lines(project: ComposeProject, plan: OverridePlan) -> Iterator[str]:
+    width = max(map(len, project.containers), default=0)
+    if plan.replaced:
+        yield "Replaced:"
+    for name, part in plan.replaced.items():
+        yield f"  {name:<{width}}  {_describe(part)}"
+        yield from (f"  {'':<{width}}  note: {note}" for note in part.notes)
+    unchanged = [name for name in project.containers if name not in plan.replaced]
+    if unchanged:
+        yield "Not replaced:"
+    for name in unchanged:
+        yield f"  {name:<{width}}  {plan.kept.get(name, '')}".rstrip()
+    yield from (f"Note: {note}" for note in plan.total.notes)
+    if any(project.containers[name].ports for name in plan.replaced):
+        yield "Note: the ports of the replaced services are published on 127.0.0.1 only"
+
+
+def _describe(part: Replacement) -> str:
+    phrases = []
+    if part.services:
+        ports = ", ".join(map(str, part.container_ports.values()))
+        phrases.append(f"{', '.join(part.services)} on {ports}")
+    phrases += [f"{noun} {', '.join(names)}" for noun, names in part.resources.items() if names]
+    if part.init or any("init" in database for database in part.databases.values()):
+        phrases.append("init files")
+    return "; ".join(phrases)

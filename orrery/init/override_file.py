@@ -1,0 +1,158 @@
+"""Formats compose.orrery.yml. Decision: docs/decisions/0220-compose-override.md."""
+
+import os
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from orrery.container.configuration import CONSOLE_PORT_VARIABLE, KAFKA_VARIABLE, MOUNTED_PROJECT
+from orrery.container.image import build_command, image_tag
+from orrery.container.stack import EXTENSION, SERVICE, up_command
+from orrery.init import postgres
+from orrery.init.applications import mentions
+from orrery.init.compose import ComposeProject, Container
+from orrery.init.draft import Replacement
+from orrery.init.override_plan import OverridePlan, host_names
+
+CONSOLE_PORT = 8790
+DATA_VOLUME = "orrery-data"
+PROJECT_CONFIG = "orrery-project"
+_LOOPBACK = "127.0.0.1"
+_PLACEHOLDER_CHECK = "[ ! -e /dev/shm/checked ] || sleep 60; touch /dev/shm/checked"
+"""Passes at once the first time. The later checks wait, because Docker's start of a check costs CPU time."""
+
+
+class _WholeService(dict[str, Any]):
+    """A definition that replaces the service's earlier ones, so that it inherits no volume, port or command."""
+
+
+class _Dumper(yaml.SafeDumper):
+    def represent_text(self, text: str) -> yaml.Node:
+        style = None
+        if "\n" in text:
+            style = "|"
+        elif ":" in text:  # Parsers disagree about a plain scalar with a colon in a flow collection.
+            style = '"'
+        return self.represent_scalar("tag:yaml.org,2002:str", text, style=style)
+
+    def represent_whole_service(self, definition: _WholeService) -> yaml.Node:
+        return self.represent_mapping("!override", definition, flow_style=False)
+
+
+_Dumper.add_representer(str, _Dumper.represent_text)
+_Dumper.add_representer(_WholeService, _Dumper.represent_whole_service)
+
+
+def format_override(plan: OverridePlan, project: ComposeProject, files: Sequence[str], project_text: str) -> str:
+    """Returns the text of the override for the compose files `files`. It embeds the project file."""
+    services = {SERVICE: _orrery_service(plan, project, Path(files[0]).parent)}
+    for name, container in project.containers.items():
+        if name in plan.replaced:
+            services[name] = _placeholder(plan, container)
+        elif password := _missing_password(plan, project, container):
+            services[name] = {"environment": {"PGPASSWORD": plan.password_sources.get(password, _escape(password))}}
+    document = {
+        EXTENSION: {"files": [_escape(file) for file in files]},
+        "services": services,
+        "configs": {PROJECT_CONFIG: {"content": _project_content(plan, project_text)}},
+        "volumes": {DATA_VOLUME: {}},
+    }
+    commands = (build_command(plan.postgres_major), up_command(files))
+    header = "# Replaces this project's data services with Orrery. It needs Compose 2.24.4 or later.\n"
+    header += "".join(f"#   {line}\n" for command in commands for line in command.splitlines())
+    return header + yaml.dump(document, Dumper=_Dumper, sort_keys=False, default_flow_style=None, width=120)
+
+
+def _escape(text: str) -> str:
+    """Protects a text from compose's interpolation."""
+    return text.replace("$", "$$")
+
+
+def _project_content(plan: OverridePlan, project_text: str) -> str:
+    """Returns the project file with compose's variables in place of the passwords that come from them."""
+    content = _escape(project_text)
+    for password, expression in plan.password_sources.items():
+        content = re.sub(rf'(?<=password)("? = )"{re.escape(password)}"', rf'\1"{expression}"', content)
+    return content
+
+
+def _image(plan: OverridePlan) -> dict[str, Any]:
+    return {"image": image_tag(plan.postgres_major), "pull_policy": "never"}
+
+
+def _orrery_service(plan: OverridePlan, project: ComposeProject, directory: Path) -> dict[str, Any]:
+    """Returns the service that has the servers' host names, networks and published ports."""
+    console_port = f"${{{CONSOLE_PORT_VARIABLE}:-{CONSOLE_PORT}}}"
+    environment = {CONSOLE_PORT_VARIABLE: console_port}
+    ports = [f"{_LOOPBACK}:{console_port}:{console_port}"]
+    aliases: dict[str, list[str]] = {}
+    for name, part in plan.replaced.items():
+        if not part.services:
+            continue
+        container = project.containers[name]
+        ports += [f"{_LOOPBACK}:{host}:{target}" for host, target in container.ports]
+        names = host_names(plan, project, name)
+        if not container.container_name:  # Docker resolves the names in `links` through the container's name.
+            names.append(f"${{COMPOSE_PROJECT_NAME}}-{name}-1")
+        for network in container.networks or ["default"]:
+            aliases.setdefault(network, []).extend(names)
+        if kafka_ports := part.ports.get("kafka"):
+            environment.setdefault(KAFKA_VARIABLE, f"{_LOOPBACK}:{kafka_ports[0]}")
+    volumes: list[object] = [f"{DATA_VOLUME}:/var/lib/orrery"]
+    for target, source in plan.init_mounts.items():
+        # Compose resolves the paths of all files from the directory of the first one.
+        relative = f"./{os.path.relpath(source, directory)}"
+        volumes.append({"type": "bind", "source": _escape(relative), "target": _escape(str(target)), "read_only": True})
+    return _image(plan) | {
+        "environment": environment,
+        "configs": [{"source": PROJECT_CONFIG, "target": str(MOUNTED_PROJECT)}],
+        "volumes": volumes,
+        "ports": list(dict.fromkeys(ports)),
+        "networks": {network: {"aliases": list(dict.fromkeys(names))} for network, names in aliases.items()},
+    }
+
+
+def _placeholder(plan: OverridePlan, container: Container) -> _WholeService:
+    """Returns a service that is healthy when Orrery is ready. For a setup job, it then exits with code 0."""
+    part = plan.replaced[container.name]
+    definition = _WholeService(_image(plan))
+    if container.container_name:
+        definition["container_name"] = container.container_name
+    if container.profiles:
+        definition["profiles"] = list(dict.fromkeys(container.profiles))
+    definition["depends_on"] = {SERVICE: {"condition": "service_healthy", "restart": True}}
+    definition["network_mode"] = f"service:{SERVICE}"
+    if not part.services:
+        definition["entrypoint"] = ["true"]
+        definition["healthcheck"] = {"disable": True}
+        return definition
+    definition["entrypoint"] = ["sleep", "infinity"]
+    definition["init"] = True
+    definition["healthcheck"] = {"test": ["CMD-SHELL", _PLACEHOLDER_CHECK], "interval": "1s", "timeout": "2m"}
+    if postgres.SERVICE in part.services:  # For `docker compose exec db psql`.
+        password = _postgres_password(plan, part)
+        definition["environment"] = {
+            "PGHOST": _LOOPBACK,
+            "PGPORT": str(part.container_ports[postgres.SERVICE]),
+            "PGPASSWORD": plan.password_sources.get(password, _escape(password)),
+        }
+    return definition
+
+
+def _postgres_password(plan: OverridePlan, server: Replacement) -> str:
+    own_passwords = [role["password"] for role in server.roles.values() if "password" in role]
+    return str(next(iter(own_passwords), plan.total.settings[postgres.PASSWORD]))
+
+
+def _missing_password(plan: OverridePlan, project: ComposeProject, client: Container) -> str:
+    """Returns the password for a client of a PostgreSQL server that required none, or an empty string."""
+    if "PGPASSWORD" in client.environment:
+        return ""
+    for name, part in plan.replaced.items():
+        server = project.containers[name].seen_from(client)
+        if part.client_password and (client.is_application or mentions(client, server)):
+            return _postgres_password(plan, part)
+    return ""

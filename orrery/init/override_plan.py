@@ -1,0 +1,193 @@
+"""Decides which containers the override replaces, and drafts the project file of the container that replaces them.
+
+Unlike a cluster on the host, that container listens on the containers' own ports, and sees the init files at the paths
+where they are mounted.
+"""
+
+import re
+from dataclasses import dataclass, field, replace
+from pathlib import Path, PurePosixPath
+
+from orrery.addresses.standard_ports import DEFAULT_PORTS
+from orrery.container.configuration import MOUNTED_PROJECT
+from orrery.container.image import POSTGRES_MAJOR_MIN
+from orrery.container.stack import SERVICE
+from orrery.init import postgres
+from orrery.init.command import format_project
+from orrery.init.compose import ComposeProject, Container
+from orrery.init.draft import NotReplaceable, Replacement
+from orrery.init.images import replace_container
+from orrery.init.plan import make_plan
+from orrery.project.file import parse_project, validate_resources
+from plugin.errors import OperatorError
+
+POSTGRES_MAJOR_LATEST = 18
+DEFAULT_PASSWORD = "postgres"  # noqa: S105 - for a server that had none
+_POSTGRES_MAJOR = re.compile(r"(?::|\bpg|postgresql-)(9|[1-9][0-9])(?![0-9])")
+_WITH_EXTENSIONS = re.compile("postgis|timescale|pgvector|pgvecto-|vectorchord")
+_VARIABLE = re.compile(r'(?<!\$)\$(?:\{(\w++)(?::?[-?][^${}"\\\n]{0,200}+)?\}|(\w++))')
+_SECRET_NAME = re.compile("PASS|PWD|SECRET|AUTH", re.IGNORECASE)
+_ABOUT_THE_HOST = re.compile(r"this machine|will run the installed|is not installed|PGPASSWORD|add it to `ports`")
+"""Matches the notes of `make_plan` that apply only to a cluster on the host."""
+
+
+@dataclass(slots=True)
+class OverridePlan:
+    """The outcome for each container, and the configuration of Orrery's container."""
+
+    total: Replacement
+    replaced: dict[str, Replacement]
+    """The servers, and the setup jobs, which have no `services`."""
+    kept: dict[str, str]
+    """The reason for each server or setup job that stays, or an empty string."""
+    init_mounts: dict[PurePosixPath, Path] = field(default_factory=dict)
+    """The init files and folders, by their path in Orrery's container."""
+    postgres_major: int | None = None
+    password_sources: dict[str, str] = field(default_factory=dict)
+    """The expression, such as `${DB_PASSWORD}`, from which the compose files get each of these passwords."""
+
+
+def plan_override(project: ComposeProject) -> OverridePlan:
+    """Returns the plan for a compose project. Raises OperatorError."""
+    if SERVICE in project.containers:
+        raise OperatorError(f"the compose project already has a service named {SERVICE}", code=2)
+    servers_and_jobs = {name: each for name, each in project.containers.items() if _is_server_or_job(each)}
+    excluded = {name: reason for name, each in servers_and_jobs.items() if (reason := _reason_to_keep(each))}
+    # The other containers keep their addresses, so the plan must not adapt the project to them.
+    candidates = {name: each for name, each in servers_and_jobs.items() if name not in excluded}
+    draft = make_plan(replace(project, containers=candidates))
+    plan = OverridePlan(draft.total, draft.replaced, draft.kept | excluded)
+    for part in plan.replaced.values():
+        part.notes = [note for note in part.notes if not _ABOUT_THE_HOST.search(note)]
+    if plan.total.profile != "small":
+        plan.total.profile = "small"
+        plan.total.notes.append("one node replaces all Kafka brokers, so topics need a replication factor of 1")
+    _use_container_ports(plan, project)
+    _configure_postgres(plan, project)
+    _allow_host_names(plan, project)
+    _find_password_sources(plan, project)
+    if plan.total.services:
+        _validate(plan.total)  # It reads the init files, so they must still have the host's paths.
+    _mount_init_files(plan)
+    return plan
+
+
+def _validate(total: Replacement) -> None:
+    try:
+        validate_resources(parse_project(format_project(total)))
+    except OperatorError as error:
+        _, _, reason = str(error).partition(": ")
+        raise OperatorError(f"one container cannot replace these services, so no file was written: {reason}") from error
+
+
+def _is_server_or_job(container: Container) -> bool:
+    try:
+        return replace_container(container) is not None
+    except NotReplaceable:
+        return True
+
+
+def _reason_to_keep(container: Container) -> str:
+    if container.uses_host_network or container.network_of:
+        return "it has no network address of its own"
+    if _WITH_EXTENSIONS.search(container.image):
+        return "Orrery's image lacks its PostgreSQL extensions"
+    return ""
+
+
+def _use_container_ports(plan: OverridePlan, project: ComposeProject) -> None:
+    """Serves the ports on which the containers listen, and turns off each other standard port with such a number."""
+    ports: dict[str, list[int]] = {}
+    for name, part in plan.replaced.items():
+        for port_name, number in part.container_ports.items():
+            host_ports = part.ports.get(port_name, [])
+            targets = [target for host, target in project.containers[name].ports if host in host_ports]
+            ports[port_name] = list(dict.fromkeys([*ports.get(port_name, []), number, *targets]))
+    used = {number for numbers in ports.values() for number in numbers}
+    for port_name, default in DEFAULT_PORTS.items():
+        if default in used:
+            ports.setdefault(port_name, [])
+    plan.total.ports = ports
+
+
+def _mount_init_files(plan: OverridePlan) -> None:
+    """Replaces the paths of the init files with those of their mounts, relative to the project file."""
+
+    def mount(source: Path) -> str:
+        relative = PurePosixPath("init", str(len(plan.init_mounts) + 1), source.name or "files")
+        plan.init_mounts[PurePosixPath(MOUNTED_PROJECT.parent) / relative] = source
+        return str(relative)
+
+    plan.total.init = [Path(mount(source)) for source in plan.total.init]
+    for database in plan.total.databases.values():
+        sources = database.get("init")
+        if isinstance(sources, list):
+            database["init"] = [mount(Path(str(source))) for source in sources]
+
+
+def _configure_postgres(plan: OverridePlan, project: ComposeProject) -> None:
+    """Chooses the newest major version that a server requests, and a password that the clients can be given."""
+    requested = {}
+    for name, part in plan.replaced.items():
+        if postgres.SERVICE in part.services:
+            requested[name] = _requested_major(project.containers[name])
+    if not requested:
+        return
+    plan.total.settings.setdefault(postgres.PASSWORD, DEFAULT_PASSWORD)
+    majors = [major or POSTGRES_MAJOR_LATEST for major in requested.values()]
+    plan.postgres_major = max(POSTGRES_MAJOR_MIN, *majors)
+    for name, major in requested.items():
+        part = plan.replaced[name]
+        if major != plan.postgres_major:
+            version = f"has PostgreSQL {major}" if major else "names no version"
+            part.notes.append(f"its image {version}; Orrery's image has PostgreSQL {plan.postgres_major}")
+        if part.client_password:
+            part.notes.append(
+                f"Orrery requires the password in {postgres.PASSWORD}; the containers that use {name} get it in "
+                "PGPASSWORD, and a driver that ignores that variable needs it in its own settings"
+            )
+
+
+def _requested_major(container: Container) -> int | None:
+    without_digest, _, _ = container.image.partition("@")
+    _, _, name_and_tag = without_digest.rpartition("/")
+    match = _POSTGRES_MAJOR.search(name_and_tag)
+    return int(match[1]) if match else None
+
+
+def host_names(plan: OverridePlan, project: ComposeProject, name: str) -> list[str]:
+    """Returns the names by which other containers reach a replaced container, including those of `links`."""
+    if not plan.replaced[name].services:
+        return []
+    names = list(project.containers[name].host_names)
+    for client in project.containers.values():
+        names += [alias for alias, target in client.links.items() if target == name]
+    return names
+
+
+def _allow_host_names(plan: OverridePlan, project: ComposeProject) -> None:
+    """Allows the aliases that look like public host names, which development mode would reject."""
+    dotted = [host for name in plan.replaced for host in host_names(plan, project, name) if "." in host]
+    if dotted:
+        earlier = plan.total.settings.get("dev.allowed_hosts")
+        allowed = [*earlier, *dotted] if isinstance(earlier, list) else dotted
+        plan.total.settings["dev.allowed_hosts"] = list(dict.fromkeys(str(host).lower() for host in allowed))
+
+
+def _find_password_sources(plan: OverridePlan, project: ComposeProject) -> None:
+    """Finds the passwords that the override can refer to, so that it does not contain them."""
+    expressions: dict[str, list[str]] = {}
+    for text in project.texts:
+        for match in _VARIABLE.finditer(text):
+            value = project.variables.get(match[1] or match[2], "")
+            is_same_in_toml = value.isprintable() and not re.search(r'["\\$]', value)
+            if value and is_same_in_toml:
+                expressions.setdefault(value, []).append(match[0])
+    for part in plan.replaced.values():
+        for password in part.passwords:
+            # A user name or a database can have the same value.
+            candidates = [each for each in expressions.get(password, ()) if _SECRET_NAME.search(each)]
+            if candidates:
+                plan.password_sources[password] = candidates[0]
+        if all(password in plan.password_sources for password in part.passwords):
+            part.notes = [note for note in part.notes if not note.startswith("its password is not in")]

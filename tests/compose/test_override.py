@@ -1,0 +1,135 @@
+"""A compose project with the override of `orrery init`: its application reaches Orrery under the old names."""
+
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import urllib.request
+
+import pytest
+import yaml
+
+from orrery.container.image import image_tag
+from tests.compose.test_compose import COMMAND_SECONDS_MAX, run
+from tests.unit.free_ports import free_port
+
+pytestmark = pytest.mark.timeout(900)
+
+POSTGRES_MAJOR = int(os.environ.get("ORRERY_POSTGRES", "17"))
+IMAGE = image_tag(POSTGRES_MAJOR)
+APPLICATION = {"image": IMAGE, "init": True, "healthcheck": {"disable": True}, "links": ["db:database"]}
+"""Orrery's image stands in for an application's, because it has Python and psql."""
+DATABASE_URL = "postgresql://shop:secret@database/shop"
+
+
+class Project:
+    def __init__(self, directory):
+        self.directory = directory
+        self.redis_port = free_port()
+        self.environment = os.environ | {
+            "COMPOSE_PROJECT_NAME": f"orrery-override-{os.getpid()}",
+            "ORRERY_CONSOLE_PORT": str(free_port()),
+            "DB_PASSWORD": "secret",
+        }
+
+    def run(self, *command, code=0):
+        done = subprocess.run(
+            command,
+            cwd=self.directory,
+            env=self.environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_SECONDS_MAX,
+            check=False,
+        )
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout
+
+    def orrery(self, *arguments, code=0):
+        return self.run(sys.executable, "-m", "orrery.main", *arguments, code=code)
+
+    def compose(self, *arguments):
+        return self.run("docker", "compose", "-f", "compose.yaml", "-f", "compose.orrery.yml", *arguments)
+
+    def sql(self, statement):
+        return self.compose("exec", "-T", "app", "psql", DATABASE_URL, "-Atc", statement).strip()
+
+
+def write_compose_file(project):
+    migration = ["psql", DATABASE_URL, "-c", "CREATE TABLE IF NOT EXISTS migrated ()"]
+    services = {
+        "db": {
+            "image": f"postgres:{POSTGRES_MAJOR}",
+            "environment": {"POSTGRES_USER": "shop", "POSTGRES_PASSWORD": "${DB_PASSWORD}"},
+            "volumes": ["pgdata:/var/lib/postgresql/data", "./schema.sql:/docker-entrypoint-initdb.d/schema.sql"],
+        },
+        "redis": {"image": "redis:7", "command": "--port 6380", "ports": [f"{project.redis_port}:6380"]},
+        "mail": {"image": "axllent/mailpit"},
+        "migrate": APPLICATION | {"entrypoint": migration, "depends_on": {"db": {"condition": "service_healthy"}}},
+        "app": APPLICATION
+        | {
+            "entrypoint": ["env", "FROM_ENTRYPOINT=1"],
+            "command": ["sleep", "infinity"],
+            "working_dir": "/app",
+            "volumes": [".:/app:ro"],
+            "depends_on": {
+                "migrate": {"condition": "service_completed_successfully"},
+                "redis": {"condition": "service_started"},
+            },
+        },
+    }
+    document = {"services": services, "volumes": {"pgdata": {}}}
+    (project.directory / "compose.yaml").write_text(yaml.safe_dump(document))
+    (project.directory / "schema.sql").write_text("CREATE TABLE orders (name text);")
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory):
+    if not shutil.which("docker") or not run("docker", "compose", "version", check=False):
+        pytest.skip("Docker Compose 2 not found")
+    if not run("docker", "image", "inspect", IMAGE, check=False):
+        pytest.skip(f"no Docker engine with the image {IMAGE}: make override-test")
+    project = Project(tmp_path_factory.mktemp("override"))
+    project.directory.chmod(0o755)
+    write_compose_file(project)
+    project.orrery("init", "--from", "compose.yaml", "--override")
+    name = project.environment["COMPOSE_PROJECT_NAME"]
+    labels = (f"--label=com.docker.compose.project={name}", "--label=com.docker.compose.volume=pgdata")
+    run("docker", "volume", "create", *labels, f"{name}_pgdata")
+    try:
+        project.compose("up", "--detach")
+        yield project
+    finally:
+        project.compose("down", "--volumes")
+        run("docker", "volume", "rm", f"{name}_pgdata")  # It fails if `down` has deleted the user's volume.
+
+
+def test_the_database_has_its_login_init_files_and_locale(project):
+    assert project.sql("SELECT count(*) FROM orders, migrated") == "0"
+    assert project.sql("SELECT 'a' < 'B'") == "t"
+    assert project.compose("exec", "-T", "db", "psql", "-U", "shop", "-Atc", "SELECT current_user") == "shop\n"
+
+
+def test_the_host_reaches_a_published_port(project):
+    with socket.create_connection(("127.0.0.1", project.redis_port), timeout=60) as redis:
+        redis.sendall(b"PING\r\n")
+        assert redis.recv(100) == b"+PONG\r\n"
+
+
+def test_the_host_reaches_the_console_with_its_key(project):
+    url, key = re.findall(r"Console: (\S+)#(\S+)", project.compose("logs", "orrery"))[-1]
+    assert url == f"http://127.0.0.1:{project.environment['ORRERY_CONSOLE_PORT']}/"
+    request = urllib.request.Request(f"{url}api/permissions", headers={"x-orrery-key": key})
+    with urllib.request.urlopen(request, timeout=60) as response:
+        assert json.load(response)["can_change_data"]
+
+
+def test_the_data_survives_new_containers(project):
+    project.sql("CREATE TABLE kept AS SELECT 7")
+    project.compose("down")
+    project.compose("up", "--detach")
+    assert project.sql("TABLE kept") == "7"

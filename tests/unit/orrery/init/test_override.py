@@ -1,0 +1,181 @@
+"""`orrery init --override`. tests/compose/test_override.py starts the result."""
+
+import tomllib
+from pathlib import Path
+
+import pytest
+import yaml
+
+from orrery.container.image import image_tag
+from orrery.main import main
+
+SHOP = """
+services:
+  db:
+    image: postgres:16
+    container_name: shop-db
+    environment: {POSTGRES_USER: shop, POSTGRES_PASSWORD: "${DB_PASSWORD:?}"}
+    ports: ["15432:5432"]
+    volumes: [pgdata:/var/lib/postgresql/data, ./schema.sql:/docker-entrypoint-initdb.d/schema.sql]
+    networks: [back]
+  redis:
+    image: redis:7
+    command: redis-server --port 6380 --requirepass pa$$word
+    networks: {back: {aliases: [cache.example.com]}}
+  mysql: {image: mysql:8}
+  app:
+    build: .
+    links: ["db:database"]
+    environment: {REDIS_URL: "redis://redis:6380"}
+"""
+
+
+class Loader(yaml.SafeLoader):
+    pass
+
+
+Loader.add_constructor("!override", lambda loader, node: {"!override": True} | loader.construct_mapping(node, True))
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("DB_PASSWORD", raising=False)
+    Path(".env").write_text("DB_PASSWORD=hunter2\n")
+    Path("schema.sql").write_text("CREATE TABLE orders ();")
+
+
+def init(text, *options, file="compose.yaml"):
+    Path(file).write_text(text)
+    return main(["init", "--from", file, "--override", *options])
+
+
+def override(text, file="compose.yaml"):
+    """Returns the override's services, and its project file before compose's interpolation."""
+    assert init(text, file=file) == 0
+    document = yaml.load(Path("compose.orrery.yml").read_text(), Loader)
+    return document["services"], tomllib.loads(document["configs"]["orrery-project"]["content"])
+
+
+def test_orrery_gets_the_names_networks_and_ports():
+    services, project = override(SHOP)
+    assert list(services) == ["orrery", "db", "redis"]
+    aliases = ["db", "shop-db", "database", "redis", "cache.example.com", "${COMPOSE_PROJECT_NAME}-redis-1"]
+    assert services["orrery"]["networks"] == {"back": {"aliases": aliases}}
+    assert "127.0.0.1:15432:5432" in services["orrery"]["ports"]
+    assert project["ports"] == {"postgres": 5432, "redis": 6380}
+    assert project["settings"]["dev.allowed_hosts"] == ["cache.example.com"]
+    assert "env" not in project
+
+
+def test_a_replaced_service_waits_for_orrery_and_has_no_volume():
+    services, _ = override(SHOP)
+    db = services["db"]
+    assert db["!override"]
+    assert db["container_name"] == "shop-db"
+    assert db["depends_on"]["orrery"]["condition"] == "service_healthy"
+    assert "pgdata" not in Path("compose.orrery.yml").read_text()
+
+
+def test_passwords_are_referenced_or_escaped(capsys):
+    _, project = override(SHOP)
+    assert project["settings"]["postgres.password"] == "${DB_PASSWORD:?}"
+    assert project["settings"]["cache.password"] == "pa$$word"
+    assert "hunter2" not in Path("compose.orrery.yml").read_text()
+    assert "is now in the project file" not in capsys.readouterr().out
+
+
+def test_init_files_are_mounted_relative_to_the_first_compose_file(capsys):
+    Path("docker").mkdir()
+    text = "services: {db: {image: postgres:16, volumes: [../schema.sql:/docker-entrypoint-initdb.d/schema.sql]}}"
+    services, project = override(text, file="docker/compose.yaml")
+    _, mount = services["orrery"]["volumes"]
+    (path,) = project["create"]["databases"][0]["init"]
+    assert mount == {"type": "bind", "source": "./../schema.sql", "target": f"/etc/orrery/{path}", "read_only": True}
+    assert "this machine" not in capsys.readouterr().out
+
+
+def test_the_report_starts_with_the_commands(capsys):
+    override(SHOP)
+    steps, _, outcome = capsys.readouterr().out.partition("Replaced:")
+    assert "orrery container --build --postgres 16\n" in steps
+    assert "docker compose -f compose.yaml -f compose.orrery.yml up\n" in steps
+    assert "start with empty data" in steps
+    assert "Not replaced:\n  mysql\n  app\n" in outcome
+
+
+@pytest.mark.parametrize(("tag", "major"), [("17.2-alpine", 17), ("9.6", 14), ("latest", 18)])
+def test_the_image_has_the_nearest_version_of_postgresql(tag, major, capsys):
+    services, _ = override(f"services: {{db: {{image: 'postgres:{tag}'}}}}")
+    assert services["orrery"]["image"] == image_tag(major)
+    assert (f"Orrery's image has PostgreSQL {major}" in capsys.readouterr().out) == (major != 17)
+
+
+def test_clients_of_a_server_without_a_password_get_one():
+    services, project = override("""
+    services:
+      db: {image: "postgres:16", environment: {POSTGRES_HOST_AUTH_METHOD: trust}}
+      web: {image: mastodon, depends_on: [db]}
+      proxy: {image: nginx}
+    """)
+    assert services["web"] == {"environment": {"PGPASSWORD": project["settings"]["postgres.password"]}}
+    assert "proxy" not in services
+
+
+def test_kafka_serves_both_listeners_and_advertises_the_published_one():
+    services, project = override("""
+    services:
+      kafka:
+        image: apache/kafka
+        ports: ["29092:9094"]
+        environment: {KAFKA_ADVERTISED_LISTENERS: "A://kafka:9092,B://localhost:29092"}
+    """)
+    assert project["ports"] == {"kafka": [9092, 9094]}
+    assert services["orrery"]["environment"]["ORRERY_KAFKA_ADDRESS"] == "127.0.0.1:29092"
+
+
+def test_a_setup_job_completes_when_its_bucket_exists():
+    services, project = override("""
+    services:
+      minio: {image: minio/minio}
+      mc: {image: minio/mc, entrypoint: "sh -c 'mc alias set m http://minio:9000 a b && mc mb m/photos'"}
+    """)
+    assert project["create"]["buckets"] == ["photos"]
+    assert services["mc"]["entrypoint"] == ["true"]
+
+
+@pytest.mark.parametrize(
+    ("definition", "reason"),
+    [
+        ("{image: 'pgvector/pgvector:pg16'}", "lacks its PostgreSQL extensions"),
+        ("{image: 'postgres:16', network_mode: host}", "no network address of its own"),
+        ("{image: redis}", "it would share its data with redis"),
+    ],
+)
+def test_a_server_that_cannot_be_replaced_stays(definition, reason, capsys):
+    services, _ = override(f"services: {{redis: {{image: redis}}, other: {definition}}}")
+    assert list(services) == ["orrery", "redis"]
+    assert reason in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("services", "message"),
+    [
+        ("{mysql: {image: mysql}}", "replaces none of the containers"),
+        ("{orrery: {image: redis}}", "already has a service named orrery"),
+        ("{a: {image: redis, command: --port 9000}, b: {image: minio/minio}}", "cannot both use port 9000"),
+        ("{a: {image: redis, ports: [x]}}", "compose.yaml, line 1"),
+    ],
+)
+def test_nothing_is_written_after_an_error(services, message, capsys):
+    assert init(f"services: {services}") != 0
+    assert message in capsys.readouterr().err
+    assert not Path("compose.orrery.yml").exists()
+
+
+def test_an_existing_override_is_kept(capsys):
+    Path("compose.orrery.yml").write_text("edited")
+    assert init(SHOP) == 1
+    assert init(SHOP, "--print") == 0
+    assert "db" in yaml.load(capsys.readouterr().out, Loader)["services"]
+    assert Path("compose.orrery.yml").read_text() == "edited"
