@@ -44,6 +44,8 @@ READING_COMMANDS = ("env", "status", "logs")
 """The cluster commands that root runs as itself. It runs the others as the user who owns the cluster."""
 SIGNALING_COMMANDS = ("down", "stop", "kill", "pause", "resume", "reset")
 """The cluster commands that also work if the cluster's owner cannot read root's installation of Orrery."""
+STACK_COMMANDS = ("requests", "fault")
+"""The commands that run in Orrery's container if the directory has a compose override, and no local cluster runs."""
 SERVICE_GROUP = "Use the services"
 GROUPS = {
     "Run a local cluster": ("init", "up", "run", "env", "status", "logs", "requests", "clock", "down", "reset"),
@@ -89,7 +91,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     command = options.pop("command")
     del options["version"]
     try:
-        return _run_command(command, options)
+        return _run_command(command, options, argv)
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:
@@ -108,7 +110,7 @@ def _run_controller() -> None:
     controller.main()
 
 
-def _run_command(command: str, options: dict[str, object]) -> int:
+def _run_command(command: str, options: dict[str, object], argv: Sequence[str]) -> int:
     if command == "version":
         from cluster.version import VERSION
 
@@ -138,6 +140,10 @@ def _run_command(command: str, options: dict[str, object]) -> int:
             from orrery.configuration.reference import config
 
             return config(**options)  # type: ignore[arg-type]  # names and types are those of command_parser
+        if command in STACK_COMMANDS and not options.get("admin"):
+            from orrery.container.stack import forward_to_stack
+
+            forward_to_stack(argv, cast("str", options["data_dir"]))
         run = cast("Callable[..., int] | None", options.pop("run", None))
         if run is None:
             run = _load_cluster_command(command, cast("str", options.pop("data_dir")), options)

@@ -1,20 +1,98 @@
 """The compose project to which `orrery init --override` has added Orrery."""
 
+import os
 import shlex
+import sys
 from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from orrery.container.docker import docker_program, read_docker
+from plugin.errors import OperatorError
+from plugin.local.discovery import NamedDirectory
+from plugin.local.liveness import is_alive
+from plugin.local.state import ClusterDirectory
 
 OVERRIDE_FILE = "compose.orrery.yml"
 SERVICE = "orrery"
 """The name of the compose service that runs the cluster."""
 EXTENSION = "x-orrery"
 """The override's top-level key whose `files` are the compose files to which it applies."""
+SLOW_REPETITION = "[ ! -e /dev/shm/checked ] || sleep 60; touch /dev/shm/checked"
+"""A health check that passes at once the first time. The later checks wait, because each start costs CPU time."""
 
 
-def file_options(files: Sequence[str]) -> list[str]:
-    """Returns the options of `docker compose` that select the files."""
-    return [word for file in files for word in ("-f", file)]
+class Stack(NamedTuple):
+    """The files of a project, ending with the override."""
+
+    files: list[str]
+
+    @property
+    def compose(self) -> list[str]:
+        """The arguments of `docker` that precede a command for this project."""
+        return ["compose", *(word for file in self.files for word in ("-f", file))]
+
+    @property
+    def up_command(self) -> str:
+        return shlex.join(["docker", *self.compose, "up"])
 
 
-def up_command(files: Sequence[str]) -> str:
-    """Returns the command line that starts the project of the compose files `files`, with the override."""
-    return shlex.join(["docker", "compose", *file_options([*files, OVERRIDE_FILE]), "up"])
+def escape(text: str) -> str:
+    """Protects a text from compose's interpolation."""
+    return text.replace("$", "$$")
+
+
+def find_stack() -> Stack | None:
+    """Returns the project whose override is in the working directory or a parent. Raises OperatorError.
+
+    The search ends at the root of the repository, and ignores the files of other users.
+    """
+    start = Path(os.path.realpath(os.curdir))
+    for directory in (start, *start.parents):
+        override = directory / OVERRIDE_FILE
+        if os.path.isfile(override) and (directory == start or override.stat().st_uid == os.geteuid()):  # noqa: PTH113
+            paths = [*(directory / name for name in _read_file_names(override)), override]
+            return Stack([os.path.relpath(path) for path in paths])
+        if os.path.lexists(directory / ".git"):
+            break
+    return None
+
+
+def _read_file_names(override: Path) -> list[str]:
+    # Most commands find no override, and should not wait for the import of the YAML parser.
+    from orrery.init.compose import read_file
+    from runtime.yaml_nodes import LineError, read_document
+
+    try:
+        node = read_document(read_file(override))
+    except LineError as error:
+        raise OperatorError(f"{override}, line {error.line}: {error}", code=2) from error
+    for key in (EXTENSION, "files"):
+        if isinstance(node.value, dict) and key in node.value:
+            node = node.value[key]
+    entries = node.value if isinstance(node.value, list) else []
+    names = [entry.value.replace("$$", "$") for entry in entries if isinstance(entry.value, str)]
+    if not names or len(names) != len(entries):
+        raise OperatorError(f"{override}, line {node.line}: {EXTENSION}.files must list the compose files", code=2)
+    return names
+
+
+def forward_to_stack(arguments: Sequence[str], data_dir: str) -> None:
+    """Replaces this process with `orrery` in the project's container. Raises OperatorError.
+
+    It returns instead if there is no override, if the user has named a cluster, or if a local cluster is running.
+    """
+    if isinstance(data_dir, NamedDirectory) or os.environ.get("ORRERY_DATA_DIR"):
+        return
+    state = ClusterDirectory(data_dir).load()
+    if state is not None and any(is_alive(node.pid, node.start) for node in state.nodes.values()):
+        return
+    stack = find_stack()
+    if stack is None:
+        return
+    container = read_docker(*stack.compose, "ps", "--quiet", SERVICE).strip()
+    if not container:
+        raise OperatorError(f"the compose project is not running; start it with `{stack.up_command}`")
+    # Only a terminal passes Ctrl-C on to the command in the container.
+    terminal = ["--interactive", "--tty"] if sys.stdin.isatty() and sys.stdout.isatty() else []
+    os.execv(docker_program(), ["docker", "exec", *terminal, container, "orrery", *arguments])  # noqa: S606

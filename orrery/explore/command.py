@@ -1,8 +1,10 @@
 """`orrery explore`: its options, its signals and its exit code."""
 
 import argparse
+import os
 import shlex
 import signal
+import sys
 from collections.abc import Sequence
 from difflib import get_close_matches
 from pathlib import Path
@@ -11,6 +13,10 @@ from typing import Any
 
 from cluster.pipeline.faults.rule import KILL_KINDS
 from orrery.cli.cluster_arguments import add_cluster_arguments, add_http_argument
+from orrery.cli.command_parser import keep_abbreviations
+from orrery.container.application import INSIDE_VARIABLE, return_files_to_owner
+from orrery.container.exploration import explore_in_container
+from orrery.container.stack import OVERRIDE_FILE
 from orrery.explore.explorer import Explorer
 from orrery.explore.interruptions.planning import CRASH, RACE
 from orrery.explore.methods import DEFAULT_FAULTS, FAULTS
@@ -82,6 +88,12 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         help="a command that fails if the data is wrong after the recovery",
     )
     command.add_argument("--only", metavar="RULE", default="", help="plan only the rerun that a report names RULE")
+    command.add_argument(
+        "--container",
+        metavar="SERVICE",
+        help=f"run COMMAND in this compose service, in a temporary copy of the project with {OVERRIDE_FILE}",
+    )
+    keep_abbreviations(command, "--check", "--c")
     add_report_arguments(command)
     add_cluster_arguments(command)
     add_http_argument(command)
@@ -115,6 +127,12 @@ def run(
     kinds = frozenset(faults)
     if CRASH in kinds and (recover or check):
         kinds = kinds.union(KILL_KINDS)
+    if options["container"] is None:
+        del options["container"]
+    elif INSIDE_VARIABLE in os.environ:
+        jobs = 1  # The other containers reach only one cluster.
+    else:
+        return explore_in_container(options["container"], sys.argv[1:], options)
     report_options = {name: options.pop(name) for name in REPORT_OPTIONS}
     settings = Settings(
         command=tuple(argv),
@@ -147,6 +165,8 @@ def run(
     if isinstance(explorer.error, OperatorError) and "\n" in str(explorer.error):
         print_error(str(explorer.error))  # The report has only the first line.
     code = reporter.finish(exploration)
+    if "container" in options:
+        return_files_to_owner(reporter.paths)
     if explorer.error is not None and not isinstance(explorer.error, OperatorError):
         raise explorer.error
     if received:

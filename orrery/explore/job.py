@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from orrery.explore.channel import PluginListener
 from orrery.explore.command_output import failure_of_command, failure_of_hang
 from orrery.explore.command_process import CommandProcess, describe_exit
+from orrery.explore.container_cluster import ContainerCluster
 from orrery.explore.job_cluster import JobCluster
 from orrery.explore.observation import Observation, Target
 from orrery.explore.pytest_process import PytestProcess
@@ -24,7 +25,7 @@ class Job:
         """`on_wait` is called periodically during each wait."""
         self._settings = settings
         self._on_wait = on_wait
-        self.cluster = JobCluster()
+        self.cluster = ContainerCluster(on_wait) if settings.is_in_container else JobCluster()
         self.listener: PluginListener | None = None
         """The socket to which the latest command's pytest connects."""
         self._fork_parent: PytestProcess | None = None
@@ -115,7 +116,7 @@ class Job:
             environment |= listener.variables(environment)
         self.cluster.start_recording(rule)
         start_s = time.monotonic()
-        process = CommandProcess(command, environment)
+        process = CommandProcess(self.cluster.wrap(command), environment)
         connection = None
         try:
             self.cluster.watch(process.pid)

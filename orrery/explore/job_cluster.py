@@ -78,6 +78,10 @@ class JobCluster:
         except OperatorError as error:
             raise self._with_log(error) from error
 
+    def wrap(self, command: Sequence[str]) -> Sequence[str]:
+        """Returns the command line that runs a test's command where it reaches this cluster."""
+        return command
+
     def reset(self) -> None:
         """Restores the starting state, unless nothing has run since the last call of `start`."""
         if not self._is_fresh:

@@ -165,7 +165,8 @@ def _describe_rerun(settings: Settings, baseline: Baseline, rule: Rule, run: Obs
         has_lost_thread=verdict.has_lost_thread,
         doubt=verdict.doubt,
     )
-    if rule.sender:  # Only an exploration finds the function's connection.
+    # Only an exploration finds the function's connection, or starts the compose project.
+    if rule.sender or settings.is_in_container:
         options = [*cluster_words(settings.cluster_options), "--faults", rule.kind, "--only", rule.text]
         rerun.replay = ["orrery", "explore", *options, "--", *baseline.target.command]
     position = find_faulted_position(rule, baseline.run)
@@ -197,7 +198,7 @@ def replay_words(options: Mapping[str, Any], target: Target, rule: str) -> list[
 def cluster_words(options: Mapping[str, Any]) -> list[str]:
     """Returns the command-line options that describe the same kind of cluster."""
     words = []
-    for name in ("services", "profile", "ports", "port_base", "host"):
+    for name in ("container", "services", "profile", "ports", "port_base", "host"):
         if options.get(name) is not None:
             words += [f"--{name.replace('_', '-')}", str(options[name])]
     words += [f"--{name}" for name in ("dev", "secure", "users", "insecure", "http") if options.get(name)]

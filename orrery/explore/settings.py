@@ -36,5 +36,10 @@ class Settings:
         return max(BASELINE_LIMIT_FACTOR * self.hang_after_s, BASELINE_S_MIN)
 
     @property
+    def is_in_container(self) -> bool:
+        """Whether the commands run in a container of a compose project."""
+        return "container" in self.cluster_options
+
+    @property
     def has_http_option(self) -> bool:
         return bool(self.cluster_options.get("http"))

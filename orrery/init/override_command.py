@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from orrery.container.image import build_command
-from orrery.container.stack import OVERRIDE_FILE, up_command
+from orrery.container.stack import OVERRIDE_FILE, Stack
 from orrery.init.command import HEADER, format_project
 from orrery.init.compose import ComposeProject, read_compose
 from orrery.init.draft import Replacement
@@ -36,7 +36,7 @@ def write_override(files: Sequence[str], *, prints: bool) -> None:
         raise OperatorError(f"{OVERRIDE_FILE} already exists; --print shows what would be written") from error
     print(f"Wrote {OVERRIDE_FILE}. Build the image once, and start the project:\n")
     print(f"    {build_command(plan.postgres_major)}")
-    print(f"    {up_command(files)}\n")
+    print(f"    {Stack([*files, OVERRIDE_FILE]).up_command}\n")
     print("The replaced services start with empty data. Their volumes are not used or changed.")
     print("The service `orrery` logs the URL of the console, which also has the inbox.\n")
     print(*outcome, sep="\n")

@@ -10,7 +10,7 @@ import yaml
 
 from orrery.container.configuration import CONSOLE_PORT_VARIABLE, KAFKA_VARIABLE, MOUNTED_PROJECT
 from orrery.container.image import build_command, image_tag
-from orrery.container.stack import EXTENSION, SERVICE, up_command
+from orrery.container.stack import EXTENSION, OVERRIDE_FILE, SERVICE, SLOW_REPETITION, Stack, escape
 from orrery.init import postgres
 from orrery.init.applications import mentions
 from orrery.init.compose import ComposeProject, Container
@@ -20,9 +20,8 @@ from orrery.init.override_plan import OverridePlan, host_names
 CONSOLE_PORT = 8790
 DATA_VOLUME = "orrery-data"
 PROJECT_CONFIG = "orrery-project"
+_DATA_DIR = "/var/lib/orrery"
 _LOOPBACK = "127.0.0.1"
-_PLACEHOLDER_CHECK = "[ ! -e /dev/shm/checked ] || sleep 60; touch /dev/shm/checked"
-"""Passes at once the first time. The later checks wait, because Docker's start of a check costs CPU time."""
 
 
 class _WholeService(dict[str, Any]):
@@ -53,27 +52,22 @@ def format_override(plan: OverridePlan, project: ComposeProject, files: Sequence
         if name in plan.replaced:
             services[name] = _placeholder(plan, container)
         elif password := _missing_password(plan, project, container):
-            services[name] = {"environment": {"PGPASSWORD": plan.password_sources.get(password, _escape(password))}}
+            services[name] = {"environment": {"PGPASSWORD": plan.password_sources.get(password, escape(password))}}
     document = {
-        EXTENSION: {"files": [_escape(file) for file in files]},
+        EXTENSION: {"files": [escape(file) for file in files]},
         "services": services,
         "configs": {PROJECT_CONFIG: {"content": _project_content(plan, project_text)}},
         "volumes": {DATA_VOLUME: {}},
     }
-    commands = (build_command(plan.postgres_major), up_command(files))
+    commands = (build_command(plan.postgres_major), Stack([*files, OVERRIDE_FILE]).up_command)
     header = "# Replaces this project's data services with Orrery. It needs Compose 2.24.4 or later.\n"
     header += "".join(f"#   {line}\n" for command in commands for line in command.splitlines())
     return header + yaml.dump(document, Dumper=_Dumper, sort_keys=False, default_flow_style=None, width=120)
 
 
-def _escape(text: str) -> str:
-    """Protects a text from compose's interpolation."""
-    return text.replace("$", "$$")
-
-
 def _project_content(plan: OverridePlan, project_text: str) -> str:
     """Returns the project file with compose's variables in place of the passwords that come from them."""
-    content = _escape(project_text)
+    content = escape(project_text)
     for password, expression in plan.password_sources.items():
         content = re.sub(rf'(?<=password)("? = )"{re.escape(password)}"', rf'\1"{expression}"', content)
     return content
@@ -101,11 +95,11 @@ def _orrery_service(plan: OverridePlan, project: ComposeProject, directory: Path
             aliases.setdefault(network, []).extend(names)
         if kafka_ports := part.ports.get("kafka"):
             environment.setdefault(KAFKA_VARIABLE, f"{_LOOPBACK}:{kafka_ports[0]}")
-    volumes: list[object] = [f"{DATA_VOLUME}:/var/lib/orrery"]
+    volumes: list[object] = [f"{DATA_VOLUME}:{_DATA_DIR}"]
     for target, source in plan.init_mounts.items():
         # Compose resolves the paths of all files from the directory of the first one.
         relative = f"./{os.path.relpath(source, directory)}"
-        volumes.append({"type": "bind", "source": _escape(relative), "target": _escape(str(target)), "read_only": True})
+        volumes.append({"type": "bind", "source": escape(relative), "target": escape(str(target)), "read_only": True})
     return _image(plan) | {
         "environment": environment,
         "configs": [{"source": PROJECT_CONFIG, "target": str(MOUNTED_PROJECT)}],
@@ -125,19 +119,20 @@ def _placeholder(plan: OverridePlan, container: Container) -> _WholeService:
         definition["profiles"] = list(dict.fromkeys(container.profiles))
     definition["depends_on"] = {SERVICE: {"condition": "service_healthy", "restart": True}}
     definition["network_mode"] = f"service:{SERVICE}"
+    definition["tmpfs"] = [_DATA_DIR]  # Otherwise, each container would leave an anonymous volume behind.
     if not part.services:
         definition["entrypoint"] = ["true"]
         definition["healthcheck"] = {"disable": True}
         return definition
     definition["entrypoint"] = ["sleep", "infinity"]
     definition["init"] = True
-    definition["healthcheck"] = {"test": ["CMD-SHELL", _PLACEHOLDER_CHECK], "interval": "1s", "timeout": "2m"}
+    definition["healthcheck"] = {"test": ["CMD-SHELL", SLOW_REPETITION], "interval": "1s", "timeout": "2m"}
     if postgres.SERVICE in part.services:  # For `docker compose exec db psql`.
         password = _postgres_password(plan, part)
         definition["environment"] = {
             "PGHOST": _LOOPBACK,
             "PGPORT": str(part.container_ports[postgres.SERVICE]),
-            "PGPASSWORD": plan.password_sources.get(password, _escape(password)),
+            "PGPASSWORD": plan.password_sources.get(password, escape(password)),
         }
     return definition
 

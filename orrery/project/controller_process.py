@@ -30,9 +30,8 @@ class ControllerProcess:
     def start_cluster(self, *, port_base: int | str | None, timeout: float, **options: object) -> dict[str, str]:
         """Starts a cluster with the options of `add_cluster_arguments`, and returns the environment for commands."""
         port_base = None if port_base == "auto" else port_base
-        self.data_dir = self.request(
-            "create", port_base=port_base, timeout_s=timeout, project_dir=".", has_command=True, **options
-        )
+        options.setdefault("project_dir", ".")
+        self.data_dir = self.request("create", port_base=port_base, timeout_s=timeout, has_command=True, **options)
         self.request("up")
         return dict(self.request("prepare_command"))
 

@@ -125,11 +125,13 @@ class Controller:
         insecure: bool = False,
         has_command: bool = False,
         http: bool = False,
+        has_public_ports: bool = False,
     ) -> str:
         """Creates the test cluster's data directory, reserves its ports, and returns the directory's path.
 
         An option that is None comes from the project file that is found from `project_dir`, or has its default.
         With `has_command`, the parent runs commands against the cluster, and fault rules may kill their processes.
+        With `has_public_ports`, the standard ports listen on all interfaces of this container.
         """
         host = host or layout.HOST
         require_safe_host(host, insecure=insecure, secure=bool(secure))
@@ -191,6 +193,7 @@ class Controller:
             reservation = reserve_ports(host, layout.required_port_count(state), avoided)
             state.port_base = self._cleanup.enter_context(reservation)
         state.proxies_http = http
+        state.ports_are_public = has_public_ports
         state.is_temporary = True
         self._initial = state
         self._cleanup.callback(self._kill_all)
@@ -206,6 +209,10 @@ class Controller:
         save_templates(self._directory, self._initial)
         self._run_seed_steps()
         return self._describe()
+
+    def save_starting_state(self) -> None:
+        """Makes resets restore the current data of the services that have a template."""
+        save_templates(self._directory, self._initial)
 
     def attach(self, data_dir: str, timeout_s: float) -> dict[str, object]:
         """Replaces `create` and `up` for the cluster of `orrery run`, whose own controller still deletes it."""

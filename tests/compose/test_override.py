@@ -3,11 +3,13 @@
 import json
 import os
 import re
+import shlex
 import shutil
 import socket
 import subprocess
 import sys
 import urllib.request
+from pathlib import Path
 
 import pytest
 import yaml
@@ -23,6 +25,26 @@ IMAGE = image_tag(POSTGRES_MAJOR)
 APPLICATION = {"image": IMAGE, "init": True, "healthcheck": {"disable": True}, "links": ["db:database"]}
 """Orrery's image stands in for an application's, because it has Python and psql."""
 DATABASE_URL = "postgresql://shop:secret@database/shop"
+PYTEST_PACKAGES = ("pytest", "_pytest", "pluggy", "iniconfig", "packaging", "pygments")
+APPLICATION_TESTS = f"""
+import os, socket, subprocess
+
+def call(*words):
+    with socket.create_connection(("redis", 6380)) as redis:
+        redis.sendall(" ".join(words).encode() + b"\\r\\n")
+        return redis.recv(100)
+
+def test_credit():
+    while not call("INCRBY", "balance", "10"):  # The planted bug: this retry is not idempotent.
+        pass
+    assert call("GET", "balance") == b"$2\\r\\n10\\r\\n"
+
+def test_container():
+    assert (os.getuid(), os.getcwd(), os.environ["FROM_ENTRYPOINT"]) == (10379, "/app", "1")
+    assert "REDIS_URL" not in os.environ
+    subprocess.run(["psql", "{DATABASE_URL}", "-c", "TABLE migrated", "-v", "ON_ERROR_STOP=1"], check=True)
+    assert call("GET", "development") == b"$-1\\r\\n"
+"""
 
 
 class Project:
@@ -55,6 +77,11 @@ class Project:
     def compose(self, *arguments):
         return self.run("docker", "compose", "-f", "compose.yaml", "-f", "compose.orrery.yml", *arguments)
 
+    def redis(self, command):
+        with socket.create_connection(("127.0.0.1", self.redis_port), timeout=60) as redis:
+            redis.sendall(command + b"\r\n")
+            return redis.recv(100)
+
     def sql(self, statement):
         return self.compose("exec", "-T", "app", "psql", DATABASE_URL, "-Atc", statement).strip()
 
@@ -75,6 +102,7 @@ def write_compose_file(project):
             "entrypoint": ["env", "FROM_ENTRYPOINT=1"],
             "command": ["sleep", "infinity"],
             "working_dir": "/app",
+            "environment": {"PYTHONPATH": "/app/packages"},
             "volumes": [".:/app:ro"],
             "depends_on": {
                 "migrate": {"condition": "service_completed_successfully"},
@@ -115,9 +143,7 @@ def test_the_database_has_its_login_init_files_and_locale(project):
 
 
 def test_the_host_reaches_a_published_port(project):
-    with socket.create_connection(("127.0.0.1", project.redis_port), timeout=60) as redis:
-        redis.sendall(b"PING\r\n")
-        assert redis.recv(100) == b"+PONG\r\n"
+    assert project.redis(b"PING") == b"+PONG\r\n"
 
 
 def test_the_host_reaches_the_console_with_its_key(project):
@@ -133,3 +159,34 @@ def test_the_data_survives_new_containers(project):
     project.compose("down")
     project.compose("up", "--detach")
     assert project.sql("TABLE kept") == "7"
+
+
+def test_requests_and_fault_reach_the_container(project):
+    project.orrery("requests", "--record", "5m")
+    project.orrery("fault", "add", "redis:INCR:visits#1 drop-response")
+    assert project.redis(b"INCR visits") == b""
+    assert project.redis(b"INCR visits") == b":2\r\n"
+    entries = [json.loads(line) for line in project.orrery("requests", "--json", "redis:INCR").splitlines()]
+    assert [entry.get("fault", "") for entry in entries] == ["drop-response", ""]
+
+
+def test_explore_finds_a_bug_and_keeps_the_development_data(project):
+    installed = Path(pytest.__file__).parent.parent
+    for package in PYTEST_PACKAGES:
+        for folder in (installed / package, *installed.glob(f"{package}-*.dist-info")):
+            shutil.copytree(folder, project.directory / "packages" / folder.name)
+    shutil.copy(installed / "py.py", project.directory / "packages")
+    (project.directory / "test_app.py").write_text(APPLICATION_TESTS)
+    project.redis(b"SET development 1")
+    volumes = run("docker", "volume", "ls", "--quiet")
+    options = ("--container", "app", "--faults", "drop-response", "--json", "--junit", "reports/explore.xml")
+    output = project.orrery("explore", *options, "--", "python", "-m", "pytest", "test_app.py", code=1)
+    report = json.loads(output)
+    (finding,) = [each for each in report["findings"] if "INCRBY" in each["rule"]]
+    assert finding["test"] == "test_app.py::test_credit"
+    assert finding["replay"].startswith("orrery explore --container app ")
+    assert not report["failing_tests"]
+    assert "test_credit" in (project.directory / "reports/explore.xml").read_text()
+    assert project.redis(b"GET development") == b"$1\r\n1\r\n"
+    assert run("docker", "volume", "ls", "--quiet") == volumes
+    assert "INCRBY" in project.orrery(*shlex.split(finding["replay"])[1:], code=1)

@@ -57,6 +57,12 @@ class Reporter:
             raise OperatorError("--html, --junit and the accepted findings each need a file of their own", code=2)
         self.save(Exploration(command=[], stop_reason="the exploration has not finished"))
 
+    @property
+    def paths(self) -> list[Path]:
+        """The files that it may write."""
+        paths = [path for path, _ in self._files]
+        return [*paths, self._accepted.path] if self._accepts else paths
+
     def save(self, exploration: Exploration) -> None:
         """Writes the results so far to the report files, which keeps them even if this process is killed."""
         summary = self._summarize(exploration)
