@@ -61,15 +61,15 @@ def find_stack() -> Stack | None:
 def _read_file_names(override: Path) -> list[str]:
     # Most commands find no override, and should not wait for the import of the YAML parser.
     from orrery.init.compose import read_file
-    from runtime.yaml_nodes import LineError, read_document
+    from runtime.yaml_nodes import LineError, Node, read_document
 
     try:
         node = read_document(read_file(override))
     except LineError as error:
         raise OperatorError(f"{override}, line {error.line}: {error}", code=2) from error
     for key in (EXTENSION, "files"):
-        if isinstance(node.value, dict) and key in node.value:
-            node = node.value[key]
+        fields = node.value if isinstance(node.value, dict) else {}
+        node = fields.get(key, Node(node.line, None))
     entries = node.value if isinstance(node.value, list) else []
     names = [entry.value.replace("$$", "$") for entry in entries if isinstance(entry.value, str)]
     if not names or len(names) != len(entries):

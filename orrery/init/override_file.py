@@ -69,7 +69,7 @@ def _project_content(plan: OverridePlan, project_text: str) -> str:
     """Returns the project file with compose's variables in place of the passwords that come from them."""
     content = escape(project_text)
     for password, expression in plan.password_sources.items():
-        content = re.sub(rf'(?<=password)("? = )"{re.escape(password)}"', rf'\1"{expression}"', content)
+        content = re.sub(rf'((?:password|secret_key)"? = )"{re.escape(password)}"', rf'\1"{expression}"', content)
     return content
 
 
