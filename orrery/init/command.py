@@ -9,6 +9,7 @@ from orrery.container.stack import OVERRIDE_FILE
 from orrery.init.compose import ComposeProject, read_compose
 from orrery.init.database_choice import keep_database_choice
 from orrery.init.draft import Replacement, to_template
+from orrery.init.override_command import write_override
 from orrery.init.plan import Plan, make_plan
 from orrery.project.file import parse_project, validate_resources
 from plugin.errors import OperatorError
@@ -57,9 +58,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
 def run(compose_files: list[str], override: bool, prints: bool) -> int:
     """Runs `orrery init`. Raises OperatorError."""
     if override:
-        from orrery.init.override_command import write_override  # That module imports this one.
-
-        write_override(compose_files, prints=prints)
+        write_override(compose_files, format_project, prints=prints)
         return 0
     if not prints and os.path.lexists(PROJECT_FILE):
         raise OperatorError(f"{PROJECT_FILE} already exists; `orrery init --print` shows what would be written")

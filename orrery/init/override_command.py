@@ -1,21 +1,21 @@
 """`orrery init --override`: writes compose.orrery.yml, and reports what the user must do."""
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from orrery.container.image import build_command
 from orrery.container.stack import OVERRIDE_FILE, Stack
-from orrery.init.command import HEADER, format_project
 from orrery.init.compose import ComposeProject, read_compose
 from orrery.init.draft import Replacement
 from orrery.init.override_file import format_override
-from orrery.init.override_plan import OverridePlan, plan_override
+from orrery.init.override_plan import OverridePlan, mount_init_files, plan_override
+from orrery.project.file import parse_project, validate_resources
 from plugin.errors import OperatorError
 from runtime.terminal import escape_unprintable
 
 
-def write_override(files: Sequence[str], *, prints: bool) -> None:
+def write_override(files: Sequence[str], format_project: Callable[[Replacement], str], *, prints: bool) -> None:
     """Writes or prints the override for the compose files. Raises OperatorError."""
     if not files:
         raise OperatorError("--override needs the compose file, as in `--from compose.yaml`", code=2)
@@ -24,7 +24,13 @@ def write_override(files: Sequence[str], *, prints: bool) -> None:
     outcome = [escape_unprintable(line) for line in _outcome_lines(project, plan)]
     if not plan.total.services:
         raise OperatorError("\n".join(["Orrery replaces none of the containers, so no file was written.", *outcome]))
-    project_text = format_project(plan.total).removeprefix(HEADER)
+    try:  # This reads the init files, so they must still have the host's paths.
+        validate_resources(parse_project(format_project(plan.total)))
+    except OperatorError as error:
+        _, _, reason = str(error).partition(": ")
+        raise OperatorError(f"one container cannot replace these services, so no file was written: {reason}") from error
+    mount_init_files(plan)
+    _header, _, project_text = format_project(plan.total).partition("\n")
     text = format_override(plan, project, files, project_text)
     if prints:
         print(text, *(f"# {line}" for line in outcome), sep="\n")

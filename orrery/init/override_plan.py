@@ -13,12 +13,10 @@ from orrery.container.configuration import MOUNTED_PROJECT
 from orrery.container.image import POSTGRES_MAJOR_MIN
 from orrery.container.stack import SERVICE
 from orrery.init import postgres
-from orrery.init.command import format_project
 from orrery.init.compose import ComposeProject, Container
 from orrery.init.draft import NotReplaceable, Replacement
 from orrery.init.images import replace_container
 from orrery.init.plan import make_plan
-from orrery.project.file import parse_project, validate_resources
 from plugin.errors import OperatorError
 
 POSTGRES_MAJOR_LATEST = 18
@@ -66,18 +64,7 @@ def plan_override(project: ComposeProject) -> OverridePlan:
     _configure_postgres(plan, project)
     _allow_host_names(plan, project)
     _find_password_sources(plan, project)
-    if plan.total.services:
-        _validate(plan.total)  # It reads the init files, so they must still have the host's paths.
-    _mount_init_files(plan)
     return plan
-
-
-def _validate(total: Replacement) -> None:
-    try:
-        validate_resources(parse_project(format_project(total)))
-    except OperatorError as error:
-        _, _, reason = str(error).partition(": ")
-        raise OperatorError(f"one container cannot replace these services, so no file was written: {reason}") from error
 
 
 def _is_server_or_job(container: Container) -> bool:
@@ -110,7 +97,7 @@ def _use_container_ports(plan: OverridePlan, project: ComposeProject) -> None:
     plan.total.ports = ports
 
 
-def _mount_init_files(plan: OverridePlan) -> None:
+def mount_init_files(plan: OverridePlan) -> None:
     """Replaces the paths of the init files with those of their mounts, relative to the project file."""
 
     def mount(source: Path) -> str:
