@@ -29,6 +29,8 @@ class Node(NamedTuple):
 
     line: int
     value: "str | list[Node] | dict[str, Node] | None"
+    tag: str = ""
+    """The explicit tag, such as `!reset`."""
 
 
 def read_document(text: str) -> Node:
@@ -97,6 +99,7 @@ class _Composer:
             self._count_toward_limits(line, 1, 0)
             children = self._compose_children(depth + 1)
             node = Node(line, _to_mapping(children) if isinstance(event, yaml.MappingStartEvent) else children)
+        node = node._replace(tag=getattr(event, "tag", None) or "")
         if event.anchor:
             self._anchors[event.anchor] = node, self._nodes - nodes_before, self._characters - characters_before
         return node
@@ -125,7 +128,7 @@ def _to_mapping(children: list[Node]) -> dict[str, Node]:
             raise LineError(key.line, "a mapping key must be a string")
         if key.value in mapping:
             raise LineError(key.line, f'duplicate key "{key.value[:64]}"')
-        mapping[key.value] = Node(key.line, value.value)
+        mapping[key.value] = value._replace(line=key.line)
     if merge := mapping.pop("<<", None):
         sources = merge.value if isinstance(merge.value, list) else [merge]
         for source in sources:

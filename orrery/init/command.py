@@ -2,20 +2,20 @@
 
 import argparse
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 
-from orrery.init.compose import ComposeProject, read_compose
+from orrery.init.compose_program import COMPOSE_FILES, load_project_files
 from orrery.init.database_choice import keep_database_choice
-from orrery.init.draft import Replacement, to_template
-from orrery.init.plan import Plan, make_plan
+from orrery.init.draft import Replacement, to_expandable, to_template
+from orrery.init.plan import make_plan
+from orrery.init.report import report_lines
 from orrery.project.file import parse_project, validate_resources
 from plugin.errors import OperatorError
 from plugin.local.discovery import PROJECT_FILE
 from runtime.terminal import escape_unprintable
 from runtime.toml_writer import to_toml_line
 
-COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 HEADER = "# `orrery run -- COMMAND` and `orrery up` start the cluster that this file describes.\n"
 TEMPLATE = f"""{HEADER}\
 services = ["redis", "s3", "sqs", "kafka"]  # also postgres, dynamodb, sns, mail, opensearch, etcd, consul, otlp
@@ -43,7 +43,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         metavar="FILE",
         action="append",
         default=[],
-        help="a compose file whose containers to replace; repeat it for override files",
+        help="a compose file, its directory, or a GitHub Actions workflow; repeat it for further compose files",
     )
     command.add_argument("--print", dest="prints", action="store_true", help="print the file instead of writing it")
 
@@ -53,15 +53,15 @@ def run(compose_files: list[str], prints: bool) -> int:
     if not prints and os.path.lexists(PROJECT_FILE):
         raise OperatorError(f"{PROJECT_FILE} already exists; `orrery init --print` shows what would be written")
     if compose_files:
-        project = read_compose([Path(file) for file in compose_files], os.environ)
-        plan = make_plan(project)
+        project = load_project_files(compose_files, os.environ)
+        plan = make_plan(project, os.environ)
         keep_database_choice(plan.total)
-        report = "\n".join(map(escape_unprintable, _report_lines(project, plan)))
+        report = "\n".join(map(escape_unprintable, report_lines(project, plan)))
         if not plan.total.services:
             raise OperatorError(f"Orrery replaces none of the containers, so no file was written.\n{report}")
         text = format_project(plan.total)
         try:
-            validate_resources(parse_project(text))
+            validate_resources(parse_project(text, environment=os.environ))
         except OperatorError as error:
             raise OperatorError(
                 f"the compose file gives an invalid project file, which was not written: {error}"
@@ -94,19 +94,22 @@ def format_project(total: Replacement) -> str:
     """Returns the text of the project file, with paths relative to the working directory."""
     ports = {name: _port_setting(numbers) for name, numbers in total.ports.items()}
     options = {"services": total.services, "profile": total.profile, "dev": True, "ports": ports or "standard"}
-    if total.unset:
-        options["unset"] = total.unset
+    if total.env_files:
+        options["env_file"] = [os.path.relpath(path) for path in total.env_files]
     create: dict[str, object] = {}
     for kind, resources in total.resources.items():
         # A resource without settings is written as its name alone.
         create[kind] = [{"name": name, **settings} if settings else name for name, settings in resources.items()]
     create["init"] = [os.path.relpath(path) for path in total.init]
     tables: Mapping[str, Mapping[str, object]] = {
-        "create": {key: value for key, value in create.items() if value},
+        "create": {key: to_expandable(value) for key, value in create.items() if value},
         "env": {name: to_template(value) for name, value in total.environment.items()},
-        "settings": total.settings,
+        "settings": {name: to_expandable(value) for name, value in total.settings.items()},
     }
     lines = [to_toml_line(key, value) for key, value in options.items()]
+    if total.unset:
+        lines.append("# These variables would override the application's choice of database. Remove any that it needs.")
+        lines.append(to_toml_line("unset", total.unset))
     for name, table in tables.items():
         if table:
             lines += ["", f"[{name}]", *(to_toml_line(key, value) for key, value in table.items())]
@@ -118,34 +121,3 @@ def _port_setting(numbers: list[int]) -> int | list[int]:
     if not numbers:
         return False
     return numbers[0] if len(numbers) == 1 else numbers
-
-
-def _report_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
-    width = max(map(len, project.containers), default=0)
-    if plan.replaced:
-        yield "Replaced:"
-    for name, part in plan.replaced.items():
-        yield f"  {name:<{width}}  {_describe(part)}"
-        yield from (f"  {'':<{width}}  note: {note}" for note in part.notes)
-    if plan.kept:
-        yield "Still needs compose:"
-    for name, reason in plan.kept.items():
-        container = project.containers[name]
-        origin = "built from source" if container.is_built else container.image.partition("@")[0]
-        description = ": ".join(filter(None, (origin, reason)))
-        yield f"  {name:<{width}}  {description}"
-    yield from (f"Note: {note}" for note in plan.total.notes)
-
-
-def _describe(part: Replacement) -> str:
-    ports = ", ".join(str(number) for numbers in part.ports.values() for number in numbers)
-    phrases = []
-    if part.services:
-        services = ", ".join(part.services)
-        phrases.append(f"{services} on {ports}" if ports else services)
-    for noun, names in part.resources.items():
-        if names:
-            phrases.append(f"{noun} {', '.join(names)}")
-    if part.init:
-        phrases.append("init scripts")
-    return "; ".join(phrases) or "not needed"

@@ -1,16 +1,25 @@
-"""Reads the parts of a compose file that describe what each container serves."""
+"""Reads the parts of a compose file that describe what each container serves.
+
+The files are read in two passes. The first collects each service's definitions from all files, and applies `extends`,
+`!reset` and `!override`. The second merges the definitions into containers, once all secrets and configs are known.
+"""
 
 import os
 import re
 import shlex
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from difflib import get_close_matches
 from pathlib import Path, PurePosixPath
+from typing import NamedTuple
 
-from orrery.project.env_file import interpolate, parse_env_file, parse_raw_env_file
+from orrery.init.container import Build, ComposeProject, Container, Variable, read_file
+from orrery.init.workflow import is_workflow, translate_workflow
+from orrery.project.env_file import interpolate, parse_raw_env_file, read_env_file
 from plugin.errors import OperatorError
-from runtime.real.text_file import decode_text, read_bytes_blocking
-from runtime.yaml_nodes import FILE_BYTES_MAX, LineError, Node, read_document
+from runtime.yaml_nodes import LineError, Node, read_document
+
+__all__ = ["ComposeProject", "Container", "read_compose", "read_file"]
 
 FILES_MAX = 64
 EXTENDS_MAX = 16
@@ -22,104 +31,107 @@ RANGE_PORTS_MAX = 100
 _CREATES = re.compile(r"\b(?:mb|create)\b")
 """Matches a health check that also creates a resource."""
 _PORT_RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
+_REFERENCE = re.compile(r"\$\{?(\w++)(?::?-([^${}]*+)\})?")
+_KEYS = (
+    "build", "command", "container_name", "depends_on", "entrypoint", "env_file", "environment", "extends", "image",
+    "ports", "profiles", "secrets", "volumes",
+)  # fmt: skip
+"""The keys of a service whose misspelling changes the result. No other valid key is similar to one of them."""
+_SECTIONS = ("version", "name", "include", "volumes", "networks", "secrets", "configs", "models")
+_PROJECT_PATHS = (".", "..", "../..")
+"""The mounts that contain the source. A development container mounts the grandparent."""
+_REMOVES_EARLIER = ("!reset", "!override")
+
+
+class _Definition(NamedTuple):
+    """The keys that one file gives a service, a secret or a config."""
+
+    file: "_ComposeFile"
+    fields: dict[str, Node]
 
 
 @dataclass(slots=True)
-class Container:
-    """A service of a compose file, after interpolation and merging."""
+class _Definitions:
+    """The result of the first pass."""
 
-    name: str
-    image: str = ""
-    is_built: bool = False
-    mounts_project: bool = False
-    """Whether it mounts the compose file's directory or the parent, as a container that runs the source does."""
-    uses_host_network: bool = False
-    network_of: str = ""
-    """The container whose network it shares, or empty."""
-    ports: list[tuple[int, int]] = field(default_factory=list)
-    """The published TCP ports, as (host port, container port)."""
-    environment: dict[str, str] = field(default_factory=dict)
-    declared: dict[str, str] = field(default_factory=dict)
-    """The variables of `environment:`, which take precedence over those of any `env_file`."""
-    entrypoint: list[str] = field(default_factory=list)
-    command: list[str] = field(default_factory=list)
-    mounts: dict[str, Path] = field(default_factory=dict)
-    """The sources of the bind mounts, by their path in the container."""
-    secrets: dict[str, Path] = field(default_factory=dict)
-    """The files of its secrets, by their path in the container."""
-    host_names: list[str] = field(default_factory=list)
-    """The names by which other containers reach it."""
-    links: dict[str, str] = field(default_factory=dict)
-    """The containers that it reaches under an alias, by that alias."""
-    depends_on: list[str] = field(default_factory=list)
-    profiles: list[str] = field(default_factory=list)
-    unread: list[str] = field(default_factory=list)
-    """Its keys that can configure or seed a server, but are not interpreted."""
-    missing: list[str] = field(default_factory=list)
-    """The variables that are not set, and the environment files that do not exist."""
-
-    @property
-    def is_application(self) -> bool:
-        """Whether it runs the project's own code."""
-        return self.is_built or self.mounts_project
-
-    def seen_from(self, client: "Container") -> "Container":
-        """Returns this container with the host names by which a client reaches it, including the client's links."""
-        names = [name for name in self.host_names if name not in client.links]
-        aliases = [alias for alias, name in client.links.items() if name == self.name]
-        return replace(self, host_names=names + aliases)
-
-    def find_file(self, target: str) -> Path | None:
-        """Returns the source of a path in the container, or None unless it is a secret or in a bind mount."""
-        sources = self.mounts | self.secrets
-        for mount, source in sorted(sources.items(), reverse=True):  # A nested mount precedes its parent.
-            if target and PurePosixPath(target).is_relative_to(mount):
-                return source / PurePosixPath(target).relative_to(mount)
-        return None
-
-    def published(self, port: int) -> list[int]:
-        """Returns the host's ports that lead to a port of the container."""
-        if self.uses_host_network:
-            return [port]
-        return [host_port for host_port, container_port in self.ports if container_port == port]
-
-
-@dataclass(slots=True)
-class ComposeProject:
-    """The merged contents of one or more compose files."""
-
-    variables: Mapping[str, str]
-    containers: dict[str, Container] = field(default_factory=dict)
-    texts: list[str] = field(default_factory=list)
-    """The text of each compose file that was read."""
+    project: ComposeProject
+    services: dict[str, list[_Definition]] = field(default_factory=dict)
+    sources: dict[tuple[str, str], _Definition] = field(default_factory=dict)
+    """The secrets and configs, by their section and name."""
 
 
 def read_compose(paths: Sequence[Path], environment: Mapping[str, str]) -> ComposeProject:
     """Reads files as `docker compose -f A -f B` does, with the `.env` next to the first. Raises OperatorError."""
     directory = paths[0].parent
-    project = ComposeProject(_with_defaults(environment, directory, ()))
-    for path in paths:
-        _ComposeFile(project, path, directory, project.variables).merge_services()
-    return project
+    project = ComposeProject(environment, paths=list(paths))
+    env_files = [Path(name) for name in environment.get("COMPOSE_ENV_FILES", "").split(",") if name]
+    variables = _with_defaults(project, environment, directory, env_files)
+    project.variables = variables
+    definitions = _Definitions(project)
+    files = [_ComposeFile(definitions, path, read_file(path), directory, variables) for path in paths]
+    if not variables.get("COMPOSE_PROJECT_NAME"):
+        names = [Path(os.path.abspath(directory)).name, *filter(None, (file.project_name() for file in files))]  # noqa: PTH100
+        variables["COMPOSE_PROJECT_NAME"] = re.sub("[^a-z0-9_-]", "", names[-1].lower()).lstrip("_-")
+    for file in files:
+        file.collect()
+    return _merge_definitions(definitions)
 
 
-def _with_defaults(variables: Mapping[str, str], directory: Path, env_files: Sequence[Path]) -> dict[str, str]:
+def read_resolved(text: str, original: ComposeProject) -> ComposeProject:
+    """Reads the output of `docker compose config` for a project. Raises OperatorError."""
+    definitions = _Definitions(ComposeProject(original.variables))
+    path = original.paths[0]
+    _ComposeFile(definitions, path, text, path.parent, original.variables).collect()
+    return _merge_definitions(definitions)
+
+
+def _merge_definitions(definitions: _Definitions) -> ComposeProject:
+    for name, layers in definitions.services.items():
+        container = Container(name, host_names=[name])
+        for file, fields in layers:
+            file.merge(container, fields)
+        for file, fields in layers:  # An environment file can refer to the variables of any `environment`.
+            file.load_env_files(container, fields)
+        container.environment |= container.declared
+        definitions.project.containers[name] = container
+    return definitions.project
+
+
+def _with_defaults(
+    project: ComposeProject, variables: Mapping[str, str], directory: Path, env_files: Sequence[Path]
+) -> dict[str, str]:
     """Returns the variables with defaults from the files, or else from the directory's `.env`. Raises OperatorError."""
     defaults: dict[str, str] = {}
     for file in env_files or filter(os.path.isfile, [directory / ".env"]):
         if file != Path(os.devnull):  # It only turns off `.env`.
-            defaults |= parse_env_file(read_file(file), {**defaults, **variables})
+            defaults |= _read_variables(project, file, {**defaults, **variables})
     return {**defaults, **variables}
 
 
-def read_file(path: Path) -> str:
-    """Returns the text of a file. Raises OperatorError."""
+def _read_variables(project: ComposeProject, path: Path, variables: Mapping[str, str]) -> dict[str, str]:
     try:
-        return decode_text(read_bytes_blocking(str(path), FILE_BYTES_MAX), str(path))
+        return read_env_file(path, variables, project.problems)
     except OSError as error:
         raise OperatorError(f"cannot read {path}: {error.strerror}", code=2) from error
     except ValueError as error:
         raise OperatorError(str(error), code=2) from error
+
+
+def _add_layer(layers: list[_Definition], layer: _Definition) -> None:
+    """Appends a service's definition, and applies its `!reset` and `!override` tags to the earlier ones."""
+    for key, node in layer.fields.items():
+        if node.tag in _REMOVES_EARLIER:
+            for earlier in layers:
+                earlier.fields.pop(key, None)
+    fields = {key: node for key, node in layer.fields.items() if node.tag != "!reset"}
+    layers.append(_Definition(layer.file, fields))
+
+
+def _reset_names(node: Node | None) -> list[str]:
+    """Returns the keys of a mapping that have the tag `!reset`."""
+    if node is None or not isinstance(node.value, dict):
+        return []
+    return [name for name, value in node.value.items() if value.tag == "!reset"]
 
 
 def _looks_like_service(node: Node) -> bool:
@@ -129,68 +141,107 @@ def _looks_like_service(node: Node) -> bool:
 class _ComposeFile:
     """One file of a project. Its methods raise OperatorError with the file's name and the line."""
 
-    def __init__(self, project: ComposeProject, path: Path, directory: Path, variables: Mapping[str, str]) -> None:
-        self._project = project
+    def __init__(
+        self, definitions: _Definitions, path: Path, text: str, directory: Path, variables: Mapping[str, str]
+    ) -> None:
+        self._definitions = definitions
+        self._project = definitions.project
         self._variables = variables
         self._path = path
         self._directory = directory
-        self._unset: list[str] = []
-        """The list that collects unset variables and missing files. `_merge` points it at a container's `missing`."""
-        project.texts.append(read_file(path))
+        """The directory to which its relative paths refer. For an override file, it is that of the first file."""
+        self._container = Container("")
+        """The container that collects the interpolated and the missing variables."""
+        self._project.texts.append(text)
         try:
-            root = read_document(project.texts[-1])
+            root = read_document(text)
+            if is_workflow(root):
+                root = translate_workflow(root, self._project)
+                self._directory = Path()
         except LineError as error:
             raise self._error(Node(error.line, None), str(error)) from error
         self._sections = self._mapping(root, "a compose file")
+        others = [node for key, node in self._sections.items() if key not in _SECTIONS and not key.startswith("x-")]
         if "services" in self._sections:
             self._services = self._mapping(self._sections["services"], "`services`")
-        elif self._sections and all(_looks_like_service(node) for node in self._sections.values()):
-            self._services = self._sections  # Version 1 of the format.
-        elif "include" in self._sections:
+        elif not others:
             self._services = {}
+        elif all(_looks_like_service(node) for node in self._sections.values()):
+            self._services = self._sections  # Version 1 of the format.
         else:
-            raise self._error(root, "this is not a compose file: it has no `services`")
+            raise self._error(others[0], "this is not a compose file or a workflow: it has no `services` or `jobs`")
 
-    def merge_services(self) -> None:
+    def project_name(self) -> str:
+        return self._field(Node(1, self._sections), "name")
+
+    def collect(self) -> None:
+        """Adds the definitions of this file and of the files that it includes."""
         for entry in self._list(self._sections.get("include"), "`include`"):
             self._include(entry.value if isinstance(entry.value, dict) else {"path": entry})
+        for section in ("secrets", "configs"):
+            for name, node in self._mapping(self._sections.get(section, Node(1, None)), f"`{section}`").items():
+                self._definitions.sources[section, name] = _Definition(self, self._mapping(node, f"`{name}`"))
+        services = self._definitions.services
         for name, node in self._services.items():
-            container = self._project.containers.setdefault(name, Container(name, host_names=[name]))
-            self._merge(container, node, depth=0)
+            if node.tag in _REMOVES_EARLIER:
+                services.pop(name, None)
+            if node.tag != "!reset":
+                self._add_service(services.setdefault(name, []), name, depth=0)
 
     def _include(self, fields: Mapping[str, Node]) -> None:
-        """Merges another project, which has its own directory and default variables."""
+        """Collects another project, which has its own directory and default variables."""
         names = self._list(fields.get("path"), "`path`")
         if not names:
             return
         directory = self._locate(names[0]).parent
         if "project_directory" in fields:
-            directory = self._path.parent / self._text(fields["project_directory"], "`project_directory`")
+            directory = self._directory / self._text(fields["project_directory"], "`project_directory`")
         listed = self._list(fields.get("env_file"), "`env_file`")
         env_files = [Path(os.devnull) if node.value == os.devnull else self._locate(node) for node in listed]
-        variables = _with_defaults(self._variables, directory, env_files)
+        variables = _with_defaults(self._project, self._variables, directory, env_files)
         for name in names:
-            _ComposeFile(self._project, self._locate(name), directory, variables).merge_services()
+            path = self._locate(name)
+            _ComposeFile(self._definitions, path, read_file(path), directory, variables).collect()
 
     def _open(self, name: Node) -> "_ComposeFile":
         path = self._locate(name)
-        return _ComposeFile(self._project, path, path.parent, self._variables)
+        return _ComposeFile(self._definitions, path, read_file(path), path.parent, self._variables)
 
     def _locate(self, name: Node) -> Path:
         if len(self._project.texts) >= FILES_MAX:
             raise self._error(name, f"more than {FILES_MAX} files are included; a file may include itself")
-        path = self._path.parent / self._text(name, "a path")
-        if not os.path.isfile(path):  # noqa: PTH113 - it never raises
-            raise self._error(name, f"the file {path} does not exist")
-        return path
+        relative = self._text(name, "a path")
+        for directory in (self._directory, self._path.parent):  # Release 0.5 searched the second.
+            if os.path.isfile(directory / relative):  # noqa: PTH113 - it never raises
+                return directory / relative
+        raise self._error(name, f"the file {self._directory / relative} does not exist")
 
-    def _merge(self, container: Container, node: Node, depth: int) -> None:
-        """Applies a service's definition to `container`. `depth` is the number of `extends` that led to it."""
-        fields = self._mapping(node, f"the service {container.name}")
-        if "extends" in fields:
-            self._extend(container, fields["extends"], depth)
-        self._unset = container.missing
-        container.is_built |= "build" in fields
+    def _add_service(self, layers: list[_Definition], name: str, depth: int) -> None:
+        """Appends a service's definitions to `layers`. `depth` is the number of `extends` that led to it."""
+        fields = self._mapping(self._services[name], f"the service {name}")
+        for key, node in fields.items():
+            similar = get_close_matches(key[:64], _KEYS, n=1, cutoff=0.8)
+            if similar and key not in _KEYS and not key.startswith("x-"):
+                self._project.problems.append(str(self._error(node, f"unknown key {key}; did you mean {similar[0]}?")))
+        if "extends" in fields and fields["extends"].tag != "!reset":
+            self._extend(layers, fields["extends"], depth)
+        _add_layer(layers, _Definition(self, fields))
+
+    def _extend(self, layers: list[_Definition], node: Node, depth: int) -> None:
+        if depth >= EXTENDS_MAX:
+            raise self._error(node, f"`extends` is nested more than {EXTENDS_MAX} levels; a service may extend itself")
+        fields = node.value if isinstance(node.value, dict) else {"service": node}
+        file = self._open(fields["file"]) if "file" in fields else self
+        name = self._text(fields.get("service", Node(node.line, None)), "`service`")
+        if name not in file._services:
+            raise self._error(node, f"{file._path} has no service {name!r}")
+        file._add_service(layers, name, depth + 1)
+
+    def merge(self, container: Container, fields: Mapping[str, Node]) -> None:
+        """Applies one of this file's definitions to `container`, except for its environment files."""
+        self._container = container
+        if "build" in fields:
+            self._merge_build(container, fields["build"])
         if "image" in fields:
             container.image = self._text(fields["image"], "`image`")
         if "network_mode" in fields:
@@ -203,27 +254,70 @@ class _ComposeFile:
         published = [pair for port in self._list(fields.get("ports"), "`ports`") for pair in self._ports(port)]
         container.ports = list(dict.fromkeys([*container.ports, *published]))
         container.declared |= self._environment(fields.get("environment"))
-        for env_file in self._list(fields.get("env_file"), "`env_file`"):
-            container.environment |= self._env_file(env_file, container.environment | container.declared)
-        container.environment |= container.declared
-        for volume in self._list(fields.get("volumes"), "`volumes`"):
-            mount = self._bind_mount(volume)
-            container.mounts |= mount
-            for source in mount.values():
-                if os.path.relpath(source, self._directory) in (os.curdir, os.pardir):
-                    container.mounts_project = True
-        for secret in self._list(fields.get("secrets"), "`secrets`"):
-            container.secrets |= self._secret(secret)
+        for name in _reset_names(fields.get("environment")):
+            container.declared.pop(name, None)
+        self._merge_files(container, fields)
         self._merge_host_names(container, fields)
         self._merge_dependencies(container, fields)
-        container.unread += [key for key in ("configs", "secrets", "post_start") if key in fields]
+        container.unread += [key for key in ("secrets", "post_start") if key in fields]
         if self._health_check_creates_resource(fields):
             container.unread.append("healthcheck")
         container.profiles += self._names(fields.get("profiles"), "`profiles`")
 
+    def _merge_build(self, container: Container, node: Node) -> None:
+        build = container.build or Build(self._directory)
+        fields = node.value if isinstance(node.value, dict) else {"context": node}
+        if "context" in fields:
+            build.context = self._directory / self._text(fields["context"], "`context`")
+        build.dockerfile = self._field(node, "dockerfile") or build.dockerfile
+        build.target = self._field(node, "target") or build.target
+        build.arguments |= self._environment(fields.get("args"))
+        container.build = build
+
+    def _merge_files(self, container: Container, fields: Mapping[str, Node]) -> None:
+        for volume in self._list(fields.get("volumes"), "`volumes`"):
+            target, source = self._volume(volume)
+            container.mounts.pop(target, None)
+            if source is not None:
+                container.mounts[target] = source
+                container.mounts_project |= os.path.relpath(source, self._directory) in _PROJECT_PATHS
+        for secret in self._list(fields.get("secrets"), "`secrets`"):
+            target, source, value = self._source("secrets", secret, "/run/secrets")
+            if source is not None:
+                container.secrets[target] = source
+            elif value is not None:
+                container.secret_values[target] = value
+        for config in self._list(fields.get("configs"), "`configs`"):
+            target, source, _ = self._source("configs", config, "/")
+            if source is None:
+                container.unread.append("configs")
+            else:
+                container.mounts[target] = source
+
+    def load_env_files(self, container: Container, fields: Mapping[str, Node]) -> None:
+        """Adds the variables of a definition's environment files to `container`."""
+        self._container = container
+        for node in self._list(fields.get("env_file"), "`env_file`"):
+            name = self._field(node, "path") if isinstance(node.value, dict) else self._text(node, "`env_file`")
+            path = self._directory / name
+            if not os.path.isfile(path):  # noqa: PTH113 - it never raises
+                if self._field(node, "required") != "false":
+                    container.missing.append(name)
+            elif self._field(node, "format") == "raw":
+                container.environment |= parse_raw_env_file(read_file(path))
+            else:
+                scope = {**container.environment, **container.declared, **self._variables}
+                loaded = _read_variables(self._project, path, scope)
+                container.environment |= loaded
+                container.env_files.append(path)
+                container.variables += [Variable(key, value, file=path) for key, value in loaded.items()]
+
     def _merge_host_names(self, container: Container, fields: Mapping[str, Node]) -> None:
         for key in ("container_name", "hostname"):
             container.host_names += self._names(fields.get(key), f"`{key}`")
+        if "container_name" in fields:
+            container.container_name = self._text(fields["container_name"], "`container_name`")
+        container.networks += self._names(fields.get("networks"), "`networks`")
         networks = fields["networks"].value if "networks" in fields else None
         if isinstance(networks, dict):
             for network in networks.values():
@@ -234,6 +328,8 @@ class _ComposeFile:
         container.depends_on += [
             entry.partition(":")[0] for entry in self._names(fields.get("depends_on"), "`depends_on`")
         ]
+        removed = _reset_names(fields.get("depends_on"))
+        container.depends_on = [name for name in container.depends_on if name not in removed]
         for link in self._names(fields.get("links"), "`links`"):
             name, _, alias = link.partition(":")
             container.depends_on.append(name)
@@ -247,19 +343,9 @@ class _ComposeFile:
         words = self._list(check.get("test"), "`test`")
         return any(isinstance(word.value, str) and _CREATES.search(word.value) for word in words)
 
-    def _extend(self, container: Container, node: Node, depth: int) -> None:
-        if depth >= EXTENDS_MAX:
-            raise self._error(node, f"`extends` is nested more than {EXTENDS_MAX} levels; a service may extend itself")
-        fields = node.value if isinstance(node.value, dict) else {"service": node}
-        file = self._open(fields["file"]) if "file" in fields else self
-        name = self._text(fields.get("service", Node(node.line, None)), "`service`")
-        if name not in file._services:
-            raise self._error(node, f"{file._path} has no service {name!r}")
-        file._merge(container, file._services[name], depth + 1)
-
     def _ports(self, node: Node) -> list[tuple[int, int]]:
         """Returns the TCP ports that an entry of `ports` publishes, as (host port, container port)."""
-        unset_before = len(self._unset)
+        unset_before = len(self._container.missing)
         if isinstance(node.value, dict):
             host_text = self._field(node, "published")
             container_text = self._field(node, "target")
@@ -268,7 +354,7 @@ class _ComposeFile:
             numbers, _, protocol = self._text(node, "a port").strip().partition("/")
             ip_and_host, _, container_text = numbers.rpartition(":")
             _, _, host_text = ip_and_host.rpartition(":")
-        has_unset_variable = len(self._unset) > unset_before
+        has_unset_variable = len(self._container.missing) > unset_before
         if has_unset_variable and not container_text:
             return []
         container_ports = self._port_range(node, container_text)
@@ -298,21 +384,12 @@ class _ComposeFile:
         for name, given in values.items():
             if given is not None:
                 environment[name] = given
-            elif name in self._variables:  # A name without a value inherits the project's variable.
-                environment[name] = self._variables[name]
+            elif (inherited := self._inherit(name)) is not None:
+                environment[name] = inherited
         return environment
 
-    def _env_file(self, node: Node, earlier: Mapping[str, str]) -> dict[str, str]:
-        name = self._field(node, "path") if isinstance(node.value, dict) else self._text(node, "`env_file`")
-        if os.path.isfile(self._directory / name):  # noqa: PTH113 - it never raises
-            text = read_file(self._directory / name)
-            is_raw = self._field(node, "format") == "raw"
-            return parse_raw_env_file(text) if is_raw else parse_env_file(text, {**earlier, **self._variables})
-        if self._field(node, "required") != "false":
-            self._unset.append(name)
-        return {}
-
-    def _bind_mount(self, node: Node) -> dict[str, Path]:
+    def _volume(self, node: Node) -> tuple[str, Path | None]:
+        """Returns a volume's path in the container, and its source if it is a bind mount."""
         if isinstance(node.value, dict):
             source = self._field(node, "source")
             target = self._field(node, "target")
@@ -322,15 +399,25 @@ class _ComposeFile:
             target, _, _ = target_and_mode.partition(":")
             is_bind = source.startswith((".", "/", "~"))
         if not is_bind or not target:
-            return {}
-        return {target.rstrip("/"): self._directory / os.path.expanduser(source)}  # noqa: PTH111 - it never raises
+            return target.rstrip("/"), None
+        return target.rstrip("/"), self._directory / os.path.expanduser(source)  # noqa: PTH111 - it never raises
 
-    def _secret(self, node: Node) -> dict[str, Path]:
-        name = self._field(node, "source") if isinstance(node.value, dict) else self._text(node, "a secret")
-        defined = self._mapping(self._sections.get("secrets", Node(node.line, None)), "`secrets`")
-        file = self._field(defined[name], "file") if name in defined else ""
-        target = PurePosixPath("/run/secrets", self._field(node, "target") or name)
-        return {str(target): self._directory / file} if file else {}
+    def _source(self, section: str, node: Node, folder: str) -> tuple[str, Path | None, str | None]:
+        """Returns the path of a secret or config in the container, its file, and the value of its variable."""
+        name = self._field(node, "source") if isinstance(node.value, dict) else self._text(node, f"`{section}`")
+        target = str(PurePosixPath(folder, self._field(node, "target") or name))
+        file, fields = self._definitions.sources.get((section, name), (self, {}))
+        definition = Node(node.line, fields)
+        if path := file._field(definition, "file"):
+            return target, file._directory / path, None
+        return target, None, self._inherit(file._field(definition, "environment"))
+
+    def _inherit(self, name: str) -> str | None:
+        """Returns a variable of the project, or None if it is not set."""
+        if name not in self._variables:
+            return None
+        self._container.variables.append(Variable(name, self._variables[name]))
+        return self._variables[name]
 
     def _words(self, node: Node) -> list[str]:
         if not isinstance(node.value, str):
@@ -354,11 +441,13 @@ class _ComposeFile:
         if isinstance(node.value, list | dict):
             raise self._error(node, f"{what} must be a string")
         try:
-            text = interpolate(node.value or "", self._variables, self._unset)
+            text = interpolate(node.value or "", self._variables, self._container.missing)
         except ValueError as error:
             raise self._error(node, str(error)) from error
         if "\0" in text:
             raise self._error(node, f"{what} contains a NUL character")
+        for name, default in _REFERENCE.findall((node.value or "").replace("$$", "")):
+            self._container.variables.append(Variable(name, self._variables.get(name) or default, default))
         return text
 
     def _list(self, node: Node | None, what: str) -> list[Node]:

@@ -1,13 +1,24 @@
 """The contents of a project file that is being derived from a compose file."""
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from cluster.service.dev_config import ORIGIN_PATTERN
+from orrery.init.container import ComposeProject, Container
+from orrery.project.expansion import escape_references
 from plugin.resources import KINDS
 from runtime.toml_writer import Value
+
+NAMES_LISTED_MAX = 6
+
+
+class Task(str):
+    """A note that requires an action. The report lists these first."""
+
+    __slots__ = ()
 
 
 class NotReplaceable(Exception):
@@ -41,6 +52,7 @@ class Replacement:
     """The container's variables and keys that are not omissions, although the result does not have their values."""
     init: list[Path] = field(default_factory=list)
     environment: dict[str, str] = field(default_factory=dict)
+    env_files: list[Path] = field(default_factory=list)
     unset: list[str] = field(default_factory=list)
     settings: dict[str, Value] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
@@ -52,25 +64,65 @@ class Replacement:
         return {kind: getattr(self, kind) for kind in KINDS}
 
     @property
+    def host_ports(self) -> set[int]:
+        """The published ports."""
+        return {number for numbers in self.ports.values() for number in numbers}
+
+    @property
     def passwords(self) -> list[str]:
         """The passwords of the servers."""
         values = [self.settings.get("cache.password"), self.settings.get("postgres.password")]
         return [str(each) for each in (*values, *(role.get("password") for role in self.roles.values())) if each]
 
 
+@dataclass(slots=True)
+class Plan:
+    """The outcome for each container, and the contents of the project file."""
+
+    total: Replacement = field(default_factory=Replacement)
+    replaced: dict[str, Replacement] = field(default_factory=dict)
+    kept: dict[str, str] = field(default_factory=dict)
+    """The containers that still need compose, each with the reason or an empty string."""
+    clients: dict[str, list[str]] = field(default_factory=dict)
+    """The replaced servers that each of those containers uses, if it uses any."""
+    origins: dict[str, Container] = field(default_factory=dict)
+    """The container from which each variable of `total.environment` was copied."""
+
+    def published_ports(self, project: ComposeProject) -> set[int]:
+        """Returns the host's ports of the remaining containers and of the replacements."""
+        kept = {host for name in self.kept for host, _ in project.containers[name].ports}
+        return kept.union(*(part.host_ports for part in self.replaced.values()))
+
+
+def list_names(names: Sequence[str]) -> str:
+    """Returns the first names, and the number of the others."""
+    if len(names) <= NAMES_LISTED_MAX + 1:
+        return ", ".join(names)
+    return f"{', '.join(names[:NAMES_LISTED_MAX])} and {len(names) - NAMES_LISTED_MAX} more"
+
+
 def reference(variable: str) -> str:
-    """Returns the text for a variable of the cluster in a value of `environment`, where a dollar sign is literal."""
+    """Returns the text for a variable in a value of the draft, where a dollar sign is literal."""
     return f"\0{{{variable}}}"
 
 
-def is_reference(value: str) -> bool:
-    """Returns whether a value of `environment` consists of one `reference`."""
-    return re.fullmatch(r"\0\{\w++\}", value) is not None
+def has_reference(value: str) -> bool:
+    """Returns whether a value contains a `reference`."""
+    return "\0" in value
 
 
 def to_template(value: str) -> str:
     """Returns a value of `environment` in the syntax of `[env]`."""
     return value.replace("$", "$$").replace("\0", "$")
+
+
+def to_expandable(value: object) -> object:
+    """Returns a value of the draft in the syntax of the project file outside `[env]`."""
+    if isinstance(value, dict):
+        return {key: to_expandable(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [to_expandable(item) for item in value]
+    return escape_references(value).replace("\0", "$") if isinstance(value, str) else value
 
 
 def listed_origins(text: str) -> list[str]:

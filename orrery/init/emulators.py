@@ -8,7 +8,7 @@ from itertools import islice
 from pathlib import Path
 
 from orrery.init.compose import Container, read_file
-from orrery.init.draft import NotReplaceable, Replacement, listed_origins
+from orrery.init.draft import NotReplaceable, Replacement, Task, listed_origins
 from orrery.project.inherited import without_redirections
 from orrery.project.init_scripts import FILES_MAX, LEGACY_FOLDER, MOUNT_POINTS, SUFFIXES, is_script_entry
 from plugin.errors import OperatorError
@@ -102,7 +102,7 @@ def _convert_init(container: Container, init: list[Path], texts: Mapping[Path, s
     """Adds the init paths that exist, with notes on how their scripts behave outside the container."""
     into.init = [path for path in init if os.path.exists(path)]  # noqa: PTH110 - it never raises
     if into.init:
-        into.notes.append("the init scripts will run on this machine, not in a container; read them first")
+        into.notes.append(Task("the init scripts will run on this machine, not in a container; read them first"))
     legacy_folder = container.mounts.get(LEGACY_FOLDER)
     if legacy_folder is not None:
         for path in texts:
@@ -115,7 +115,7 @@ def _convert_init(container: Container, init: list[Path], texts: Mapping[Path, s
     scripts = "\n".join(texts.values())
     for target, source in container.mounts.items():
         if target and target in scripts and not _is_copied(target, source, init):
-            into.notes.append(f"an init script refers to {target}, a path in the container")
+            into.notes.append(Task(f"an init script refers to {target}, a path in the container; change it"))
 
 
 def _copy_variables(variables: Mapping[str, str], port: int, into: Replacement) -> None:

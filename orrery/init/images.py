@@ -3,13 +3,14 @@
 import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from pathlib import PurePosixPath
 
 from orrery.init import postgres
 from orrery.init.compose import Container, read_file
-from orrery.init.draft import NotReplaceable, Replacement, listed_origins
+from orrery.init.draft import NotReplaceable, Replacement, Task, listed_origins
 from orrery.init.emulators import replace_aws_emulator
 from orrery.init.kafka import replace_kafka
 from orrery.init.notifications import MAIL_CATCHERS, replace_ses_emulator, replace_sns_emulator
@@ -44,6 +45,28 @@ def is_job_target(container: Container, *, is_kafka: bool) -> bool:
 def _find_replacer(container: Container) -> Callable[[Container], Replacement] | None:
     name = image_name(container)
     return next((replacer for pattern, replacer in _IMAGES.items() if re.fullmatch(pattern, name)), None)
+
+
+def is_known_server(container: Container) -> bool:
+    """Returns whether a container runs the image of a server that Orrery has a service for."""
+    return not container.is_built and _find_replacer(container) is not None and not _runs_only_tools(container)
+
+
+def suggest_service(container: Container) -> str:
+    """Returns advice for a container whose protocol Orrery serves although it is not converted, or an empty string."""
+    if container.base_image and not container.entrypoint and not container.command:
+        with suppress(NotReplaceable):
+            part = replace_container(Container(container.name, container.base_image))
+            if part is not None and part.services:
+                return f"its Dockerfile changes {container.base_image}; to do without that, {_advise(part.services[0])}"
+    for service, pattern in _SIMILAR_IMAGES.items():
+        if not container.is_built and re.fullmatch(pattern, image_name(container)):
+            return f"its configuration is not converted; to replace it, {_advise(service)}"
+    return ""
+
+
+def _advise(service: str) -> str:
+    return f"add {service} to `services`"
 
 
 def replace_container(container: Container) -> Replacement | None:
@@ -110,7 +133,7 @@ def _replace_redis(container: Container) -> Replacement:
     result = _serve("redis", "redis", port, container, "Orrery has no Redis modules" if has_modules else "")
     dropped = [name for name in _REDIS_BEHAVIOR if option(words, f"--{name}") not in ("", "noeviction")]
     if dropped:
-        result.notes.append(f"not converted: {', '.join(dropped)}; run CONFIG SET in `commands` in [create]")
+        result.notes.append(Task(f"not converted: {', '.join(dropped)}; run CONFIG SET in `commands` in [create]"))
     _convert_redis_password(container, variables, words, result)
     if databases := _port_number(option(words, "--databases"), 0):
         result.settings["cache.databases"] = databases
@@ -144,7 +167,7 @@ def _convert_redis_password(
     may_set_password = any("requirepass" in word or word == "--include" for word in words)
     has_unread_source = "REDIS_PASSWORD_FILE" in variables or may_set_password
     if is_computed or (not password and has_unread_source):
-        into.notes.append("its password, if it has one, is not converted; set `cache.password` in [settings]")
+        into.notes.append(Task("its password, if it has one, is not converted; set `cache.password` in [settings]"))
     elif password:
         into.settings["cache.password"] = password
 
@@ -229,7 +252,7 @@ def _replace_s3mock(container: Container) -> Replacement:
 
 def _replace_elasticmq(container: Container) -> Replacement:
     has_config = any(target.endswith(".conf") for target in container.mounts)
-    note = "its configuration file is not read; list its queues in [create]" if has_config else ""
+    note = Task("its configuration file is not read; list its queues in [create]") if has_config else ""
     return _serve("sqs", "sqs", 9324, container, note)
 
 
@@ -275,6 +298,13 @@ def _replace_iceberg(container: Container) -> Replacement:
 _REDIS_BEHAVIOR = ("maxmemory", "maxmemory-policy", "notify-keyspace-events")
 """The options of Redis that change what clients observe."""
 _SERVERS = frozenset({"minio", "redis-server", "valkey-server", "kafka-server-start", "run"})
+_SIMILAR_IMAGES = {
+    "s3": "garage|seaweedfs|cloudserver|s3server|s3proxy|s3rver|fake-?s3|versitygw|s3-?ninja",
+    "mail": "mailslurper|greenmail.*|papercut.*|mailcrab|mailtrap|fake-?smtp.*|smtp",
+    "postgres": "paradedb|citus|spilo.*|pg_?duckdb|vchord-postgres|postgres-.*(?<!exporter)(?<!local)",
+    "redis": "garnet|kvrocks|redict",
+}
+"""The patterns for the other images that serve the protocol of each service."""
 _TOOLS = {"mc": "mc", "minio-client": "mc", "aws-cli": "aws"}
 """The entry point of each image that has only a command-line tool."""
 _IMAGES: dict[str, Callable[[Container], Replacement]] = {

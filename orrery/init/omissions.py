@@ -3,15 +3,15 @@
 import re
 from collections.abc import Iterator
 
-from orrery.init.compose import Container
-from orrery.init.draft import Replacement
+from orrery.init.compose import ComposeProject, Container
+from orrery.init.draft import Replacement, Task
 
 _AUTHENTICATION = re.compile(r"PASS|SECRET|TOKEN|(?<![A-Z])ACL|AUTH|JAAS", re.IGNORECASE)
 _NOT_A_CREDENTIAL = re.compile(r"AWS_|ALLOW_|LOCALSTACK_")
 """The variables of the container's own clients, those that turn authentication off, and license keys."""
 
 
-def describe_omissions(container: Container, part: Replacement) -> Iterator[str]:
+def describe_omissions(project: ComposeProject, container: Container, part: Replacement) -> Iterator[str]:
     """Yields a note for each kind of omission."""
     unread = [key for key in dict.fromkeys(container.unread) if key not in part.converted]
     if unread:
@@ -19,14 +19,18 @@ def describe_omissions(container: Container, part: Replacement) -> Iterator[str]
     if not part.services:
         return
     converted_values = {*map(str, part.settings.values()), *part.environment.values()}
+    # A file that other containers also load has their secrets too.
+    others = [other for other in project.containers.values() if other is not container]
+    shared_files = {file for other in others for file in other.env_files}
+    shared = {each.name for each in container.variables if each.file in shared_files} - container.declared.keys()
     credentials = []
     for name, value in container.environment.items():
         is_converted = value in converted_values or name in part.converted
         is_credential = _AUTHENTICATION.search(name) and not _NOT_A_CREDENTIAL.match(name)
-        if value and is_credential and not is_converted:
+        if value and is_credential and not is_converted and name not in shared:
             credentials.append(name)
     if credentials:
         yield f"its authentication is not converted: {', '.join(credentials)}"
     if container.ports and not any(part.ports.values()):
         published = ", ".join(str(host) for host, _ in container.ports[:8])
-        yield f"its published ports are not served: {published}; if clients use one, add it to `ports`"
+        yield Task(f"its published ports are not served: {published}; if clients use one, add it to `ports`")

@@ -1,64 +1,50 @@
 """Decides which containers Orrery replaces, and combines their replacements."""
 
-import re
-from dataclasses import dataclass, field
+from collections.abc import Mapping
 
 from cluster.deployment.catalog import SERVICES, service_name
 from orrery.addresses.standard_ports import DEFAULT_PORTS
 from orrery.init import postgres
-from orrery.init.applications import (
-    ForeignPortError,
-    find_port_variables,
-    has_address,
-    is_port_of,
-    may_have_address,
-    mentions,
-    rewrite_addresses,
-)
-from orrery.init.compose import ComposeProject, Container
-from orrery.init.draft import NotReplaceable, Replacement, is_reference, reference
-from orrery.init.images import image_name, replace_container
+from orrery.init.applications import mentions
+from orrery.init.connections import connect_clients, is_accepted_in_env
+from orrery.init.container import ComposeProject, Container
+from orrery.init.draft import NotReplaceable, Plan, Replacement, Task
+from orrery.init.images import image_name, replace_container, suggest_service
 from orrery.init.job_targets import find_other_target
 from orrery.init.omissions import describe_omissions
-from orrery.init.postgres_clients import convert_variables, replace_pooler
+from orrery.init.ownership import find_private_servers
+from orrery.init.postgres_clients import replace_pooler
+from orrery.init.private_values import protect_secrets
 from orrery.init.setup_commands import simple_commands
-from orrery.project.file import CREATE_KEYS, KEYS, parse_project, validate_resources
-from orrery.project.inherited import without_redirections
-from orrery.project.templates import is_variable_name
+from orrery.project.file import parse_project, validate_resources
 from orrery.supervision.layout import services_with_dependencies
 from plugin.errors import OperatorError
 from plugin.local.nodes import AWS_PORT_NAME
 from runtime.toml_writer import to_toml_line
+
+__all__ = ["Plan", "make_plan"]
 
 _AWS_SERVICES = frozenset({"s3", "sqs", "dynamodb", "scheduler", "sns", "ses"})
 _MINIO_IMAGES = frozenset({"minio", "mc", "minio-client"})
 _LOAD_BALANCERS = ("nginx", "haproxy")
 _DATABASE_CONSOLES = ("pgadmin", "pgadmin4", "pgweb", "adminer")
 _AWS_KEYS = ("aws.root_access_key", "aws.root_secret_key")
-_SECRET_NAME = re.compile("KEY|SECRET|TOKEN|PASS|PWD|CREDENTIAL|AUTH", re.IGNORECASE)
-_EMBEDDED_SECRET = re.compile(r"(?<=:)[^:/@]++(?=@)|(?:password|pwd|secret|token|key)=([^&,;\s]++)", re.IGNORECASE)
 
 
-@dataclass(slots=True)
-class Plan:
-    """The outcome for each container, and the contents of the project file."""
-
-    total: Replacement = field(default_factory=Replacement)
-    replaced: dict[str, Replacement] = field(default_factory=dict)
-    kept: dict[str, str] = field(default_factory=dict)
-    """The containers that still need compose, each with the reason or an empty string."""
-
-
-def make_plan(project: ComposeProject) -> Plan:
-    """Returns the plan for a compose project."""
+def make_plan(project: ComposeProject, environment: Mapping[str, str] | None = None) -> Plan:
+    """Returns the plan for a compose project. Given the caller's `environment`, it refers to secrets as `${NAME}`."""
     plan = Plan()
     jobs = {}
+    private = find_private_servers(project)
     # Of two servers of one kind, the one that programs on the host can reach is replaced.
     for container in sorted(project.containers.values(), key=_is_unreachable_from_host):
+        if container.name in private:
+            plan.kept[container.name] = f"it is used only by {', '.join(private[container.name])}"
+            continue
         try:
             replacement = replace_container(container)
             if replacement is None:
-                plan.kept[container.name] = ""
+                plan.kept[container.name] = suggest_service(container)
                 continue
             _require_active_profile(project, container)
             if replacement.services:
@@ -71,11 +57,11 @@ def make_plan(project: ComposeProject) -> Plan:
     _replace_database_tools(plan, project)
     _replace_setup_jobs(plan, project, jobs)
     for name, part in plan.replaced.items():
-        part.notes += describe_omissions(project.containers[name], part)
+        part.notes += describe_omissions(project, project.containers[name], part)
     _drop_zookeeper(plan, project)
     _keep_minio_rules(plan, project)
-    for name in plan.kept:
-        _connect_application(plan, project, project.containers[name])
+    connect_clients(plan, project)
+    protect_secrets(plan, project, environment)
     _choose_ports(plan, project)
     _describe_access(plan)
     return plan
@@ -108,26 +94,18 @@ def _replace_setup_jobs(plan: Plan, project: ComposeProject, jobs: dict[str, Rep
 
 
 def _describe_access(plan: Plan) -> None:
-    """States the access rules of the result, because a container can get its own from sources that are not read."""
+    """States the access rules of the AWS services where they differ from those of the containers."""
     settings = plan.total.settings
     services = plan.total.services
-    checked = [postgres.SERVICE]
-    if "cache.password" in settings:
-        checked.append("redis")
     is_verified = settings.get("dev.any_credentials") is False
-    if is_verified:
-        checked += _AWS_SERVICES
-    unchecked = [name for name in services if name not in checked]
-    if unchecked:
-        plan.total.notes.append(f"these services do not check credentials: {', '.join(unchecked)}")
+    if not is_verified and "objects.dialect" in settings:
+        plan.total.notes.append("these services do not check credentials: s3")
     if not is_verified and _AWS_SERVICES.intersection(services):
         plan.total.notes.append("all AWS keys and regions share one set of buckets, queues and tables")
 
 
 def _require_active_profile(project: ComposeProject, container: Container) -> None:
-    active = project.variables.get("COMPOSE_PROFILES", "").split(",")
-    is_active = "*" in active or any(profile in active for profile in container.profiles)
-    if container.profiles and not is_active:
+    if not project.is_active(container):
         raise NotReplaceable(f"its profile is not active; COMPOSE_PROFILES={container.profiles[0]} includes it")
 
 
@@ -143,13 +121,16 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
             common_services = [service for service in part.services if service in earlier.services]
             if common_services:
                 part.notes.append(f"it shares its {' and '.join(common_services)} data with {name}")
-        if shared := _host_ports(earlier) & _host_ports(part):
+        if shared := earlier.host_ports & part.host_ports:
             raise NotReplaceable(f"{name} also publishes port {min(shared)}")
     if part.databases:
         postgres.share_server(plan.replaced, part)
     _remove_unusable_values(plan, project, part)
     if container.missing:
-        part.notes.append(f"not set or not found: {', '.join(dict.fromkeys(container.missing))}")
+        missing = ", ".join(dict.fromkeys(container.missing))
+        part.notes.append(Task(f"not set or not found: {missing}; provide them, and repeat `orrery init`"))
+    for name in part.environment:
+        plan.origins.setdefault(name, container)
     plan.replaced[container.name] = part
     _merge_into_total(plan.total, part)
     if is_replicated:
@@ -157,19 +138,15 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
 
 
 def _remove_unusable_values(plan: Plan, project: ComposeProject, part: Replacement) -> None:
-    """Removes invalid values and possible secrets. Notes the remaining values that are not in a compose file."""
+    """Removes invalid values, and AWS keys that are not in a compose file."""
     # Keys from outside the compose file may be real ones, and development mode accepts any.
-    if not all(_is_public(project, str(part.settings.get(key, ""))) for key in _AWS_KEYS):
+    if not all(project.is_public(str(part.settings.get(key, ""))) for key in _AWS_KEYS):
         part.settings = {key: value for key, value in part.settings.items() if key not in _AWS_KEYS}
     _drop_invalid_values(part)
-    if not all(_is_public(project, password) for password in part.passwords):
-        part.notes.append("its password is not in the compose file, but is now in the project file")
-    for name, value in list(part.environment.items()):
-        if reason := _reason_to_omit(plan, project, name, value):
+    for name in list(part.environment):
+        if not is_accepted_in_env(name):
             del part.environment[name]
-            part.notes.append(f"{name} is not copied, because {reason}")
-        elif not _is_public(project, value) and not is_reference(value):
-            part.notes.append(f"the value of {name} is not in the compose file, but is now in the project file")
+            part.notes.append(f"{name} is not copied, because [env] does not accept its name")
 
 
 def _merge_into_total(total: Replacement, part: Replacement) -> None:
@@ -224,39 +201,13 @@ def _find_problem(table: str) -> str:
     return ""
 
 
-def _host_ports(part: Replacement) -> set[int]:
-    return {number for numbers in part.ports.values() for number in numbers}
-
-
-def _is_public(project: ComposeProject, value: str) -> bool:
-    """Returns whether a value is written in a compose file, which is normally committed, unlike `.env`."""
-    single_quoted = value.replace("'", "''")
-    double_quoted = value.replace("\\", "\\\\").replace('"', '\\"')
-    forms = [value, single_quoted, double_quoted]
-    forms += [form.replace("$", "$$") for form in forms]  # Compose's escape for interpolation.
-    return any(form in text for form in forms for text in project.texts)
-
-
 def _hide_private_words(project: ComposeProject, reason: str) -> str:
     """Replaces the words of a leading quoted command that are not in a compose file, because they can be secrets."""
     command, separator, rest = reason.removeprefix("`").rpartition("` cannot be converted")
     if not separator:
         return reason
-    words = [word if _is_public(project, word) else "..." for word in command.split()]
+    words = [word if project.is_public(word) else "..." for word in command.split()]
     return f"`{' '.join(words)}{separator}{rest}"
-
-
-def _reason_to_omit(plan: Plan, project: ComposeProject, name: str, value: str, *, is_address: bool = False) -> str:
-    """Returns why a variable must not be written to `[env]`, or an empty string."""
-    if not is_variable_name(name) or name in (*KEYS, *CREATE_KEYS):
-        return "[env] does not accept its name"
-    secrets = [match[1] or match[0] for match in _EMBEDDED_SECRET.finditer(value)]
-    if _SECRET_NAME.search(name) and not is_address:
-        secrets.append(value)
-    for secret in secrets:
-        if secret not in plan.total.passwords and not _is_public(project, secret):
-            return "it may contain a secret that is not in the compose file"
-    return ""
 
 
 def _drop_zookeeper(plan: Plan, project: ComposeProject) -> None:
@@ -289,13 +240,13 @@ def _replace_load_balancers(plan: Plan, project: ComposeProject) -> None:
 
 
 def _replace_database_tools(plan: Plan, project: ComposeProject) -> None:
-    """Gives the server the addresses of its PgBouncer, and reports the consoles that can no longer reach it."""
+    """Gives the server the addresses of its PgBouncer, and records the consoles among its clients."""
     servers = [project.containers[name] for name, part in plan.replaced.items() if postgres.SERVICE in part.services]
     if not servers:
         return
     for tool in _kept_containers(plan, project):
         if image_name(tool) in _DATABASE_CONSOLES:
-            plan.kept[tool.name] = "it cannot reach PostgreSQL from its container; `orrery env` prints the login"
+            plan.clients[tool.name] = [server.name for server in servers]
             continue
         if "pgbouncer" not in image_name(tool):
             continue
@@ -328,102 +279,10 @@ def _runs_mc_admin(container: Container) -> bool:
     return any(words[0] == "mc" and "admin" in words for words in simple_commands(container))
 
 
-def _connect_application(plan: Plan, project: ComposeProject, client: Container) -> None:
-    """Records which replaced containers a container uses, and gives an application their local addresses."""
-    containers = {name: container.seen_from(client) for name, container in project.containers.items()}
-    servers = [(containers[name], part) for name, part in plan.replaced.items() if part.services]
-    used = [server.name for server, _ in servers if mentions(client, server)]
-    if used and not plan.kept[client.name]:
-        plan.kept[client.name] = f"it uses {', '.join(used)}, which it cannot reach from its container"
-    if not client.is_application:
-        return
-    published = _published_ports(plan, project)
-    environment = plan.total.environment
-    notes = []
-    services = [service_name(service) for service in plan.total.services]
-    converted: dict[str, str] = {}
-    for server, part in servers:
-        if postgres.SERVICE in part.services:
-            converted |= convert_variables(client, server, part)
-    for name, value in client.environment.items():
-        if name in converted:
-            notes.append(_copy_variable(plan, project, client, name, converted[name]))
-            continue
-        notes.append(_convert_address(plan, project, client, name, servers, published))
-        is_overridden = name in environment or not without_redirections({name: value}, services)
-        if not is_overridden:
-            continue
-        for kept in plan.kept:
-            if has_address(name, value, containers[kept]):
-                subject = f"{client.name}'s {name}"
-                notes.append(
-                    f"{subject} names {kept}, which stays in compose, but Orrery sets or removes that variable"
-                )
-    plan.total.notes += [note for note in dict.fromkeys(notes) if note and note not in plan.total.notes]
-
-
-def _convert_address(
-    plan: Plan,
-    project: ComposeProject,
-    client: Container,
-    name: str,
-    servers: list[tuple[Container, Replacement]],
-    published: set[int],
-) -> str:
-    """Copies a variable to `[env]` if it has the address of a replaced server. Returns a note or an empty string."""
-    value = client.environment[name]
-    try:
-        local = rewrite_addresses(name, value, servers, published)
-        note = "" if local == value else _copy_variable(plan, project, client, name, local)
-    except ForeignPortError as error:
-        note = f"{name} is not copied, because {error}; set it in [env] from a variable of `orrery env`"
-    if name in plan.total.environment:
-        for server, part in servers:
-            if value in server.host_names:  # The value is a bare host, so another variable may have the port.
-                note = _copy_port(plan, client, name, find_port_variables(client, part)) or note
-    elif not note:
-        for server, _ in servers:
-            if may_have_address(name, value, server):
-                return f"{name} is not copied; if it is an address of {server.name}, set it in [env]"
-    return note
-
-
-def _copy_variable(plan: Plan, project: ComposeProject, client: Container, name: str, local: str) -> str:
-    """Adds an application's variable to `[env]`, with its local value. Returns a note or an empty string."""
-    value = client.environment[name]
-    if local in (plan.total.environment.get(name), reference(name)):
-        return ""
-    if name in plan.total.environment:
-        return f"{client.name} has another value of {name} than the project file; check which one tests need"
-    if local == value and value == plan.total.settings.get(postgres.PASSWORD) and _SECRET_NAME.search(name):
-        return _copy_variable(plan, project, client, name, reference("PGPASSWORD"))
-    if reason := _reason_to_omit(plan, project, name, value, is_address=local != value):
-        return f"{name} is not copied, because {reason}"
-    plan.total.environment[name] = local
-    if not _is_public(project, value) and not is_reference(local):
-        return f"the value of {name} is not in the compose file, but is now in the project file"
-    return ""
-
-
-def _copy_port(plan: Plan, client: Container, host: str, candidates: list[str]) -> str:
-    """Adds the variable with the port of a copied host to `[env]`. Returns a note or an empty string."""
-    ports = [name for name in candidates if is_variable_name(name) and is_port_of(host, name)]
-    for name in ports:
-        plan.total.environment.setdefault(name, client.environment[name])
-    if candidates and not ports:
-        return f"{host} is copied without a port; if that is in {' or '.join(candidates)}, set it in [env]"
-    return ""
-
-
-def _published_ports(plan: Plan, project: ComposeProject) -> set[int]:
-    kept = {host for name in plan.kept for host, _ in project.containers[name].ports}
-    return kept.union(*map(_host_ports, plan.replaced.values()))
-
-
 def _choose_ports(plan: Plan, project: ComposeProject) -> None:
     """Lists the ports that differ from the standard ones, and turns off those that the project uses otherwise."""
     wanted: dict[str, list[int]] = {}
-    taken = _published_ports(plan, project)
+    taken = plan.published_ports(project)
     for part in plan.replaced.values():
         for name, numbers in part.ports.items():
             chosen = numbers

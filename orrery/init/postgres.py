@@ -8,7 +8,7 @@ from pathlib import Path, PurePosixPath
 
 from cluster.deployment.catalog import import_service_module
 from orrery.init.compose import Container, read_file
-from orrery.init.draft import NotReplaceable, Replacement, reference
+from orrery.init.draft import NotReplaceable, Replacement, Task, reference
 from orrery.init.setup_commands import option, options, simple_commands
 from orrery.project.inherited import without_redirections
 from plugin.errors import OperatorError
@@ -19,6 +19,7 @@ PORT = 5432
 PASSWORD = "postgres.password"  # noqa: S105 - the name of the setting
 INIT_FOLDER = "/docker-entrypoint-initdb.d"
 
+_INITDB_OPTIONS = "postgres.initdb_options"
 _SCRIPT_SUFFIXES = (".sh", ".sql", ".sql.gz", ".sql.xz", ".sql.zst")
 _ALIASES = {
     "POSTGRES_USERNAME": "POSTGRES_USER",
@@ -36,6 +37,10 @@ _EXTENSIONS = {
 }
 """The extension that an image has, by a part of its name or tag."""
 _CREATED_BY_IMAGE = ("postgis", "timescaledb")
+_POSTGIS_IMAGE = re.compile(r"(?:postgis|imresamu|mdillon|baosystems|nickblah)/postgis")
+_POSTGIS_TEMPLATE = "template_postgis"
+_ALPINE_IMAGE = re.compile("alpine|timescale/timescaledb(?::|$)")
+_INITDB_PARAMETER = re.compile(r"(?<!\S)(?:--set[ =]|-c )([\w.]++)=([^\s'\"]++)")
 _SHORT_OPTIONS = {"-p": "port", "-N": "max_connections", "-B": "shared_buffers", "-h": "listen_addresses"}
 _PARAMETER_VARIABLES = {
     "TZ": "timezone",
@@ -76,6 +81,9 @@ def replace_postgres(container: Container) -> Replacement:
     (database,) = result.databases.values()
     extensions = [name for word, name in _EXTENSIONS.items() if word in container.image]
     created = [name for name in extensions if name in _CREATED_BY_IMAGE]
+    if _POSTGIS_IMAGE.search(container.image):
+        created = _postgis_extensions(container.image)
+        result.databases.setdefault(_POSTGIS_TEMPLATE, {"extensions": created})
     if created:
         database["extensions"] = created
     if "timescaledb" in extensions:
@@ -83,16 +91,28 @@ def replace_postgres(container: Container) -> Replacement:
     if init := _convert_init(container, result):
         database["init"] = [os.path.relpath(path) for path in init]
         _adopt_password(init, container, result)
-    _convert_parameters(parameters, result)
-    _convert_initdb_arguments(variables.get("POSTGRES_INITDB_ARGS", ""), result)
+    initdb_arguments = variables.get("POSTGRES_INITDB_ARGS", "")
+    _convert_parameters(dict(_INITDB_PARAMETER.findall(initdb_arguments)) | parameters, result)
+    initdb_arguments = _INITDB_PARAMETER.sub("", initdb_arguments)
+    if _ALPINE_IMAGE.search(container.image) and not re.search("--locale-provider|--lc-collate", initdb_arguments):
+        initdb_arguments += " --lc-collate=C"  # Alpine's C library sorts by code point in every locale.
+    _convert_initdb_arguments(initdb_arguments, result)
     result.notes += _compare_installation(container.image, extensions)
     return result
+
+
+def _postgis_extensions(image: str) -> list[str]:
+    """Returns the extensions that the PostGIS project's image creates. Version 3.7 no longer has the geocoder."""
+    version = re.search(r":[0-9.]++-([0-9])\.([0-9]{1,2})", image)
+    if version and (int(version[1]), int(version[2])) >= (3, 7):
+        return ["postgis", "postgis_topology"]
+    return ["postgis", "postgis_topology", "fuzzystrmatch", "postgis_tiger_geocoder"]
 
 
 def share_server(earlier: Mapping[str, Replacement], part: Replacement) -> None:
     """Moves the login of the first server to the settings, and adapts the others to it. Raises NotReplaceable."""
     ((user, role),) = part.roles.items()
-    ((name, database),) = part.databases.items()
+    name, database = next(iter(part.databases.items()))
     servers = {key: other for key, other in earlier.items() if SERVICE in other.services}
     if not servers:
         part.settings |= {"postgres.user": user, "postgres.database": name}
@@ -116,6 +136,9 @@ def share_server(earlier: Mapping[str, Replacement], part: Replacement) -> None:
         part.roles.pop(user, None)
     part.notes.append(f"it shares one server, with its roles and parameters, with {first_name}")
     differing = [key for key, value in part.settings.items() if key in first.settings and first.settings[key] != value]
+    if (_INITDB_OPTIONS in part.settings) != (_INITDB_OPTIONS in first.settings):
+        part.settings.pop(_INITDB_OPTIONS, None)
+        differing.append(_INITDB_OPTIONS)
     if differing:
         part.notes.append(f"not converted, because {first_name} has other values: {', '.join(differing)}")
 
@@ -127,9 +150,10 @@ def _read_variables(container: Container) -> dict[str, str]:
         base = re.sub("^POSTGRESQL_", "POSTGRES_", name).removesuffix("_FILE")
         if name.startswith("POSTGRES") and name.endswith("_FILE") and value:
             path = container.find_file(value)
-            if path is None:
-                raise NotReplaceable(f"{name} names a file that is neither mounted nor a secret with `file`")
-            value = _read(path, name).rstrip("\r\n")  # noqa: PLW2901
+            if path is None and value not in container.secret_values:
+                raise NotReplaceable(f"{name} names a file that is neither mounted nor a secret with a value")
+            text = container.secret_values[value] if path is None else _read(path, name)
+            value = text.rstrip("\r\n")  # noqa: PLW2901
         if value:
             variables[_ALIASES.get(base, base)] = value
     return variables
@@ -232,7 +256,7 @@ def _convert_initdb_arguments(text: str, into: Replacement) -> None:
         else:
             converted.append(word)
     if converted:
-        into.settings["postgres.initdb_options"] = converted
+        into.settings[_INITDB_OPTIONS] = converted
     if dropped:
         into.notes.append(f"these arguments of initdb are not converted: {', '.join(dropped)}")
 
@@ -261,15 +285,16 @@ def _convert_init(container: Container, into: Replacement) -> list[Path]:
         else:
             into.notes.append(f"{source} is not in `init`, where it would not have the same effect as at {target}")
     if init:
-        into.notes.append("the init files will run on this machine, not in a container; read them first")
+        into.notes.append(Task("the init files will run on this machine, not in a container; read them first"))
     scripts = "\n".join(_read_scripts(init))
     _copy_script_variables(scripts, container, into)
     if re.search("PGDATA|/var/lib/postgresql|pg_ctl", scripts):
-        into.notes.append("an init file uses the server's files, which fails here; use postgres.parameters instead")
+        problem = "an init file uses the server's files, which fails here"
+        into.notes.append(Task(f"{problem}; use postgres.parameters instead"))
     for target, source in container.mounts.items():
         is_init_file = source in init and target.endswith(f"/{source.name}")
         if target in scripts and target != INIT_FOLDER and not is_init_file:
-            into.notes.append(f"an init file refers to {target}, a path in the container")
+            into.notes.append(Task(f"an init file refers to {target}, a path in the container; change it"))
     return init
 
 
@@ -296,7 +321,8 @@ def _adopt_password(init: Sequence[Path], container: Container, into: Replacemen
         return
     is_computed_or_hashed = re.search(r"[$`\\%]|^md5|^SCRAM-", password)
     if is_computed_or_hashed:
-        into.notes.append(f"an init file changes the password of {user}; write the same password in the project file")
+        problem = f"an init file changes the password of {user}"
+        into.notes.append(Task(f"{problem}; write the same password in the project file"))
     else:
         role["password"] = password
         if into.client_password:
@@ -324,5 +350,6 @@ def _compare_installation(image: str, extensions: Sequence[str]) -> Iterator[str
         elif not major:
             yield f"its image names no version of PostgreSQL; Orrery will run the installed {installed.version}"
     except ValueError as error:
-        yield str(error)
-    yield from (f"its image has the extension {name}, which must be installed on this machine" for name in extensions)
+        yield Task(error)
+    for name in extensions:
+        yield Task(f"its image has the extension {name}, which must be installed on this machine")

@@ -66,7 +66,7 @@ def _convert_addresses(client: Container, server: Container, part: Replacement) 
             converted[name] = new_value
         elif value in server.host_names:
             port_names = [other for other in client.environment if is_port_of(name, other)]
-            if port_names and has_address(name, value, server):
+            if name == "PGHOST" or (port_names and has_address(name, value, server)):
                 converted[name] = reference("PGHOST")
                 converted |= dict.fromkeys(port_names, reference("PGPORT"))
     return converted

@@ -2,17 +2,22 @@
 
 import re
 from collections.abc import Mapping
+from pathlib import Path
 
+from runtime.real.text_file import decode_text, read_bytes_blocking
+
+FILE_BYTES_MAX = 256 * 1024
 NESTING_MAX = 16
 EXPANDED_CHARACTERS_MAX = 1 << 20
 
 _NAME = re.compile(r"[A-Za-z_]\w*+", re.ASCII)
 _OPERATOR = re.compile(r":?[-+?]")
 _ASSIGNMENT = re.compile(
-    r"""[ \t]*+(?:export[ \t]++)?(?P<name>[\w.-]++)[ \t]*+[=:][ \t]*+
+    r"""[ \t]*+(?:export[ \t]++)?(?P<name>[\w.\[\]-]++)[ \t]*+[=:][ \t]*+
     (?:'(?P<single>(?>\\'|[^'])*+)'|"(?P<double>(?>[^"\\]|\\.)*+)"|(?P<plain>[^\n]*+))""",
     re.VERBOSE | re.DOTALL,
 )
+_WITHOUT_VALUE = re.compile(r"(?:export[ \t]++)?(?P<name>[\w.-]*+)|#.*+")
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", "$": "$$", '"': '"', "\\": "\\"}
 
 
@@ -97,29 +102,55 @@ def parse_raw_env_file(text: str) -> dict[str, str]:
     return {name: value for name, equals, value in lines if equals and not name.startswith("#")}
 
 
-def parse_env_file(text: str, variables: Mapping[str, str]) -> dict[str, str]:
+def read_env_file(path: Path, variables: Mapping[str, str], problems: list[str]) -> dict[str, str]:
+    """Returns the assignments of a file, and appends its invalid lines to `problems`. Raises OSError or ValueError."""
+    text = decode_text(read_bytes_blocking(str(path), FILE_BYTES_MAX), str(path))
+    causes: dict[int, str] = {}
+    assignments = parse_env_file(text, variables, causes)
+    problems += [f"{path}, line {line}: {cause}" for line, cause in causes.items()]
+    return assignments
+
+
+def parse_env_file(text: str, variables: Mapping[str, str], problems: dict[int, str] | None = None) -> dict[str, str]:
     """Returns the assignments of a `.env` file, whose values can refer to `variables` and to earlier lines.
 
-    A line with only a name takes its value from `variables`.
+    A line with only a name takes its value from `variables`. `problems` gets the cause for each line that compose
+    rejects. A cause never quotes a value, which may be a secret.
     """
-    text = text.replace("\r\n", "\n") + "\n"
+    if problems is None:
+        problems = {}
+    text = re.sub(r"\r\n?", "\n", text) + "\n"
     assignments: dict[str, str] = {}
     scope = dict(variables)
     position = 0
+    line = 1
     while position < len(text):
-        if assignment := _ASSIGNMENT.match(text, position):
-            position = assignment.end()
+        assignment = _ASSIGNMENT.match(text, position)
+        end = text.index("\n", assignment.end() if assignment else position)
+        statement = text[position:end]
+        if "\0" in statement:
+            problems[line] = "the line contains a null character"
+        elif assignment:
             name = assignment["name"]
-            value = _assigned_value(assignment, scope)
-            assignments[name] = value
+            if not _has_balanced_quotes(assignment, text[assignment.end() : end]):
+                problems[line] = f"the value of {name[:64]} has no closing quote, or has text after it"
+            assignments[name] = _assigned_value(assignment, scope)
             if name not in variables:  # In later references, `variables` take precedence over the file.
-                scope[name] = value
+                scope[name] = assignments[name]
+        elif bare := _WITHOUT_VALUE.fullmatch(statement.strip()):
+            if bare["name"] and bare["name"] in variables:
+                assignments[bare["name"]] = variables[bare["name"]]
         else:
-            name = text[position : text.index("\n", position)].strip()
-            if name in variables:
-                assignments[name] = variables[name]
-        position = text.index("\n", position) + 1
+            problems[line] = "expected NAME=VALUE, or a comment that starts with #"
+        line += statement.count("\n") + 1
+        position = end + 1
     return assignments
+
+
+def _has_balanced_quotes(assignment: re.Match[str], rest_of_line: str) -> bool:
+    if assignment["plain"] is not None:
+        return not assignment["plain"].startswith(("'", '"'))
+    return rest_of_line.strip()[:1] in ("", "#")
 
 
 def _assigned_value(assignment: re.Match[str], variables: Mapping[str, str]) -> str:

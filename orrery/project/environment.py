@@ -20,7 +20,7 @@ from orrery.project.aws_cli import write_wrappers
 from orrery.project.aws_files import aws_isolation
 from orrery.project.file import Project
 from orrery.project.inherited import without_redirections
-from orrery.project.templates import expand, find_references, refers_to
+from orrery.project.templates import expand, find_references, is_variable_name, refers_to
 from orrery.supervision.layout import services_with_dependencies
 from plugin.local.environment import CONSOLE_VARIABLE, client_variables_with_secrets
 from plugin.local.nodes import cluster_nodes, node_with_stable_addresses, standard_ports
@@ -51,6 +51,7 @@ def require_defined_variables(project: Project, selected_services: Sequence[str]
         *CERTIFICATE_VARIABLES,
         *FAULT_VARIABLES,
         *_inherited_variables(project),
+        *project.variables,
     }
     for name, template in project.env.items():
         for needed in find_references(template):
@@ -66,16 +67,27 @@ def _advise_on_missing_variable(project: Project, name: str, needed: str) -> str
     for service, spec in SERVICES.items():
         if any(variable.name == needed for variable in spec.environment):
             return f"add {service} to `services`"
-    return f"write ${{{needed}:-default}} for a default"
+    return f"set it in your shell or in .env, or write ${{{needed}:-default}} for a default"
 
 
 def application_variables(
     directory: ClusterDirectory, state: ClusterState, project: Project | None, cluster: Mapping[str, str]
 ) -> dict[str, str]:
-    """Returns the cluster's variables without those in `unset`, and the expanded `[env]`."""
-    unset = project.unset if project else ()
-    exported = {name: value for name, value in cluster.items() if name not in unset}
+    """Returns the variables of `env_file` and of the cluster without those in `unset`, and the expanded `[env]`."""
+    if project is None:
+        return dict(cluster)
+    defaults = _loaded_variables(project, state.services) | dict(cluster)
+    exported = {name: value for name, value in defaults.items() if name not in project.unset}
     return exported | project_variables(directory, state, project, cluster)
+
+
+def _loaded_variables(project: Project, services: Collection[str]) -> dict[str, str]:
+    """Returns the variables of `env_file`, except those that the caller sets or that could redirect a client."""
+    loaded = {}
+    for name, value in without_redirections(project.loaded, [*services, *(project.services or ())]).items():
+        if is_variable_name(name) and name not in os.environ and name not in project.env:
+            loaded[name] = value
+    return loaded
 
 
 def project_variables(
@@ -88,7 +100,7 @@ def project_variables(
     expanded: dict[str, str] = {}
     inherited = _inherited_variables(project)
     originals = {name: inherited.get(name) for name, template in project.env.items() if refers_to(template, name)}
-    variables = ChainMap(expanded, dict(cluster), inherited)
+    variables = ChainMap(expanded, dict(cluster), inherited, project.variables)
     for name, template in project.env.items():
         explicit = _with_implied_port(template, moved)
         local = _LOCAL_ADDRESS.sub(lambda address: moved.get(int(address[1]), address[0]), explicit)
@@ -98,7 +110,7 @@ def project_variables(
         except KeyError as error:
             inherited.pop(name, None)
             problem = f"{name} is omitted, because {error.args[0]} is not set"
-            _warn_once(project.describe(("env", name), problem))
+            warn_once(project.describe(("env", name), problem))
         except ValueError as error:
             raise project.error(("env", name), f"{name}: {error}") from error
     changes = {name: (value, _checksum(expanded[name])) for name, value in originals.items() if name in expanded}
@@ -112,7 +124,8 @@ def project_variables(
 
 
 @cache
-def _warn_once(problem: str) -> None:
+def warn_once(problem: str) -> None:
+    """Prints a warning, unless this process has already printed it."""
     print_error(f"warning: {problem}")
 
 

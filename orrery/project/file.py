@@ -1,6 +1,7 @@
 """Parses and validates a project file. Every error names the line and the cause."""
 
 import json
+import os
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from difflib import get_close_matches
@@ -20,6 +21,8 @@ from cluster.deployment.catalog import (
 )
 from orrery.addresses.standard_ports import PortChoice, parse_ports
 from orrery.configuration.settings import parse_settings
+from orrery.project.env_file import read_env_file
+from orrery.project.expansion import DOTENV, Expander, read_dotenv
 from orrery.project.templates import find_references, is_variable_name
 from orrery.supervision import layout
 from plugin.errors import OperatorError
@@ -31,9 +34,9 @@ from runtime.toml_lines import KeyPath, key_lines
 
 T = TypeVar("T")
 
-KEYS = ("services", "profile", "dev", "ports", "unset", "create", "env", "settings")
+KEYS = ("services", "profile", "dev", "ports", "env_file", "unset", "create", "env", "settings")
 CREATE_KEYS = (*KINDS, "commands", "init")
-_MISPLACED_IN_ENV = {*KEYS, *CREATE_KEYS} - {"unset", "roles", "databases", "sns_topics"}
+_MISPLACED_IN_ENV = {*KEYS, *CREATE_KEYS} - {"env_file", "unset", "roles", "databases", "sns_topics"}
 """The keys that are errors in `[env]`. The exceptions are valid variable names in earlier releases."""
 _TYPE_NAMES: dict[type, str] = {str: "a string", bool: "true or false", list: "an array", dict: "a table"}
 _SHOWN_CHARACTERS_MAX = 60
@@ -64,6 +67,12 @@ class Project:
     """The variables of `[env]`, not yet expanded."""
     settings: list[str] = field(default_factory=list)
     """The entries of `[settings]`, in the form of `--set`."""
+    loaded: dict[str, str] = field(default_factory=dict, repr=False)
+    """The variables of the files in `env_file`, which the application gets."""
+    variables: dict[str, str] = field(default_factory=dict, repr=False)
+    """The variables of those files and of `.env`, and those that the file's other values read. `[env]` can read them."""
+    warnings: list[str] = field(default_factory=list)
+    """The messages about missing variables and files."""
 
     @property
     def has_scripts(self) -> bool:
@@ -93,11 +102,14 @@ def load_project(path: Path) -> Project:
         raise OperatorError(f"cannot read {path}: {error.strerror or error}", code=2) from error
     except ValueError as error:
         raise OperatorError(str(error), code=2) from error
-    return parse_project(text, path.absolute())
+    return parse_project(text, path.absolute(), os.environ)
 
 
-def parse_project(text: str, path: Path = Path(PROJECT_FILE)) -> Project:
-    """Parses the text of the project file at `path`, without accessing any file. Raises OperatorError."""
+def parse_project(text: str, path: Path = Path(PROJECT_FILE), environment: Mapping[str, str] | None = None) -> Project:
+    """Parses the text of the project file at `path`. Raises OperatorError.
+
+    Without the caller's `environment`, it expands no variable and accesses no file.
+    """
     try:
         document = parse_toml(text.removesuffix("\n") + "\n")  # An error in an unterminated line has no position.
     except ValueError as error:
@@ -105,6 +117,10 @@ def parse_project(text: str, path: Path = Path(PROJECT_FILE)) -> Project:
         raise OperatorError(f"{path}: {str(error).replace('(at end of document)', end)}", code=2) from error
     project = Project(path, text)
     _reject_unknown_keys(project, (), document, KEYS)
+    env_files = _strings(project, ("env_file",), document.get("env_file", []))
+    if environment is not None:
+        _load_env_files(project, env_files, environment)
+        document = _expand_variables(project, document, environment)
     if "services" in document:
         project.services = _parse_services(project, document["services"])
         project.settings += implied_settings(document["services"])
@@ -121,6 +137,35 @@ def parse_project(text: str, path: Path = Path(PROJECT_FILE)) -> Project:
     _parse_env(project, _require(project, ("env",), document.get("env", {}), dict))
     _parse_settings(project, _require(project, ("settings",), document.get("settings", {}), dict))
     return project
+
+
+def _load_env_files(project: Project, names: list[str], environment: Mapping[str, str]) -> None:
+    directory = project.path.parent
+    project.variables = read_dotenv(directory, environment)
+    scope = project.variables | dict(environment)
+    for index, name in enumerate(names):
+        key_path = ("env_file", index)
+        if not os.path.isfile(directory / name):  # noqa: PTH113 - it never raises
+            project.warnings.append(project.describe(key_path, f"the file {name} does not exist, and is skipped"))
+            continue
+        problems: list[str] = []
+        try:
+            project.loaded |= read_env_file(directory / name, project.loaded | scope, problems)
+        except (OSError, ValueError) as error:
+            raise project.error(key_path, str(error)) from error
+        if problems:
+            raise OperatorError(problems[0], code=2)
+    project.variables |= project.loaded
+
+
+def _expand_variables(project: Project, document: dict[str, Any], environment: Mapping[str, str]) -> dict[str, Any]:
+    expander = Expander(project.variables | dict(environment))
+    expanded = {key: expander.expand(value, (key,)) for key, value in document.items()}
+    project.variables |= expander.used
+    for key_path, name in expander.unset.items():
+        problem = f"{name} is not set, so ${{{name}}} is not replaced; set it in your shell or in {DOTENV}"
+        project.warnings.append(project.describe(key_path, problem))
+    return expanded
 
 
 def unknown_name(kind: str, name: str, known: Collection[str]) -> str:

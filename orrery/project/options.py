@@ -8,7 +8,7 @@ from cluster.deployment.catalog import SERVICES, default_services, implied_setti
 from net.http.address import is_wildcard_address
 from orrery.addresses.standard_ports import PortChoice, parse_ports
 from orrery.configuration.settings import Settings, parse_settings
-from orrery.project.environment import require_defined_variables
+from orrery.project.environment import require_defined_variables, warn_once
 from orrery.project.file import Project, setting_with_service_name, validate_resources
 from orrery.project.init_scripts import find_init_entries
 from orrery.supervision import layout
@@ -94,6 +94,8 @@ def check_project(project: Project, selected_services: Sequence[str] = ()) -> No
     validate_resources(project)
     find_init_entries(project)
     require_defined_variables(project, selected_services)
+    for warning in project.warnings:
+        warn_once(warning)
 
 
 def parse_ports_option(value: str | dict[str, object] | None) -> PortChoice | None:

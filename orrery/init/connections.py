@@ -1,0 +1,188 @@
+"""Connects the containers that remain to the replaced ones: an application gets local addresses and its logins."""
+
+import os
+import re
+from pathlib import Path
+
+from cluster.deployment.catalog import service_name
+from orrery.init import postgres
+from orrery.init.applications import (
+    ForeignPortError,
+    find_port_variables,
+    has_address,
+    is_port_of,
+    may_have_address,
+    mentions,
+    rewrite_addresses,
+)
+from orrery.init.container import ComposeProject, Container
+from orrery.init.draft import Plan, Replacement, Task, list_names, reference
+from orrery.init.mounted_files import find_host_names, read_mounted_variables
+from orrery.init.postgres_clients import convert_variables
+from orrery.init.private_values import SECRET_NAME
+from orrery.project.file import CREATE_KEYS, KEYS
+from orrery.project.inherited import without_redirections
+from orrery.project.templates import is_variable_name
+
+Servers = list[tuple[Container, Replacement]]
+_LOCAL_ADDRESS = re.compile(r"\blocalhost\b|127\.0\.0\.1")
+_LOGIN_OR_PORT = re.compile("(?:REDIS|SMTP)_(?:PORT|USER|USERNAME|PASS|PASSWORD)|PG(?:USER|DATABASE)")
+"""Matches the variables that `orrery run` does not inherit, although they are not addresses."""
+
+
+def is_accepted_in_env(name: str) -> bool:
+    """Returns whether `[env]` can have a variable."""
+    return is_variable_name(name) and name not in (*KEYS, *CREATE_KEYS)
+
+
+def connect_clients(plan: Plan, project: ComposeProject) -> None:
+    """Records which replaced servers each remaining container uses, and configures the applications for the host."""
+    places: list[str] = []
+    applications = []
+    kept = [project.containers[name] for name in plan.kept]
+    for container in sorted(kept, key=lambda each: not project.is_active(each)):
+        client = container
+        if container.is_application and not project.is_workflow:
+            client = container.with_defaults(read_mounted_variables(container))
+        servers = [
+            (project.containers[name].seen_from(client), part) for name, part in plan.replaced.items() if part.services
+        ]
+        in_files = find_host_names(client, [server for server, _ in servers])
+        used = [server.name for server, _ in servers if server.name in in_files or mentions(client, server)]
+        if used or (project.is_workflow and client.is_application):
+            plan.clients[client.name] = used
+        if client.is_application:
+            _convert_application(plan, project, client, servers)
+            places += [f"{place} ({name})" for name, found in in_files.items() for place in found]
+            if used:
+                applications.append(client)
+    if places:
+        listed = list_names(list(dict.fromkeys(places)))
+        advice = "except under `orrery run` on Linux, use localhost there"
+        plan.total.notes.append(Task(f"These lines name replaced containers: {listed}; {advice}"))
+    _load_env_files(plan, project, applications)
+    if not project.is_workflow:
+        _report_other_variables(plan, project, applications)
+
+
+def _load_env_files(plan: Plan, project: ComposeProject, applications: list[Container]) -> None:
+    """Lists the applications' environment files. The later file takes precedence, so the first application's is last."""
+    for client in applications:
+        # The project file rejects a file with an invalid line.
+        valid = [file for file in client.env_files if not any(f"{file}, line" in each for each in project.problems)]
+        files = [os.path.relpath(file) for file in valid]
+        added = [file for file in dict.fromkeys(map(Path, files)) if file not in plan.total.env_files]
+        plan.total.env_files[:0] = added
+    missing = list(dict.fromkeys(name for client in applications for name in client.missing if "." in name))
+    if missing:
+        plan.total.notes.append(Task(f"Create {list_names(missing)}, and repeat `orrery init`"))
+
+
+def _report_other_variables(plan: Plan, project: ComposeProject, applications: list[Container]) -> None:
+    """Reports the variables that an application lacks on the host, and those that name a remaining container."""
+    remaining = [project.containers[name] for name in plan.kept if name not in plan.clients]
+    addresses: dict[str, str] = {}
+    for client in applications:
+        for name, value in client.environment.items():
+            for container in remaining:
+                if has_address(name, value, container.seen_from(client)):
+                    addresses.setdefault(name, f"{name} ({container.name})")
+    if addresses:
+        advice = "publish their ports, and set these variables in [env] with localhost"
+        listed = list_names(list(addresses.values()))
+        plan.total.notes.append(Task(f"These variables name containers that stay in compose: {listed}; {advice}"))
+    declared = {name: value for client in applications for name, value in client.declared.items() if value}
+    services = [service_name(service) for service in plan.total.services]
+    others = [name for name in without_redirections(declared, services) if name not in plan.total.environment]
+    others = [name for name in others if name not in addresses]
+    if others:
+        plan.total.notes.append(Task(f"Add to [env] those variables that you need on the host: {list_names(others)}"))
+
+
+def _convert_application(plan: Plan, project: ComposeProject, client: Container, servers: Servers) -> None:
+    published = plan.published_ports(project)
+    services = [service_name(service) for service in plan.total.services]
+    converted: dict[str, str] = {}
+    for server, part in servers:
+        if postgres.SERVICE in part.services:
+            converted |= convert_variables(client, server, part)
+    notes = []
+    for name, value in client.environment.items():
+        is_withheld = not without_redirections({name: value}, services)
+        is_cache_password = SECRET_NAME.search(name) and value == plan.total.settings.get("cache.password")
+        is_local = client.uses_host_network and _LOCAL_ADDRESS.search(value)
+        if name in converted:
+            notes.append(_copy_variable(plan, client, name, converted[name]))
+        elif is_cache_password or (is_withheld and is_local):
+            notes.append(_copy_variable(plan, client, name, value))
+        else:
+            notes.append(_convert_address(plan, client, name, servers, published))
+            if is_withheld and _belongs_to_copied_host(plan, client, name):
+                notes.append(_copy_variable(plan, client, name, value))
+        if is_withheld or name in plan.total.environment:
+            notes += _describe_overridden_address(plan, project, client, name)
+    plan.total.notes += [Task(note) for note in dict.fromkeys(notes) if note and note not in plan.total.notes]
+
+
+def _belongs_to_copied_host(plan: Plan, client: Container, name: str) -> bool:
+    if not _LOGIN_OR_PORT.fullmatch(name) or not client.environment[name]:
+        return False
+    prefix = "PG" if name.startswith("PG") else f"{name.partition('_')[0]}_"
+    host = client.environment.get(f"{prefix}HOST", "")
+    return client.uses_host_network or (host in plan.replaced and not name.endswith("PORT"))
+
+
+def _describe_overridden_address(plan: Plan, project: ComposeProject, client: Container, name: str) -> list[str]:
+    notes = []
+    for kept in plan.kept:
+        if has_address(name, client.environment[name], project.containers[kept].seen_from(client)):
+            is_reported = any(f"'s {name} names {kept}," in note for note in plan.total.notes)
+            if not is_reported:
+                problem = f"{client.name}'s {name} names {kept}, which stays in compose"
+                notes.append(f"{problem}, but Orrery sets or removes that variable")
+    return notes
+
+
+def _convert_address(plan: Plan, client: Container, name: str, servers: Servers, published: set[int]) -> str:
+    """Copies a variable to `[env]` if it has the address of a replaced server. Returns a note or an empty string."""
+    value = client.environment[name]
+    try:
+        local = rewrite_addresses(name, value, servers, published)
+        note = "" if local == value else _copy_variable(plan, client, name, local)
+    except ForeignPortError as error:
+        note = f"{name} is not copied, because {error}; set it in [env] from a variable of `orrery env`"
+    if name in plan.total.environment:
+        for server, part in servers:
+            if value in server.host_names:  # The value is a bare host, so another variable may have the port.
+                note = _copy_port(plan, client, name, find_port_variables(client, part)) or note
+    elif not note:
+        for server, _ in servers:
+            if may_have_address(name, value, server):
+                return f"{name} is not copied; if it is an address of {server.name}, set it in [env]"
+    return note
+
+
+def _copy_variable(plan: Plan, client: Container, name: str, local: str) -> str:
+    """Adds an application's variable to `[env]`, with its local value. Returns a note or an empty string."""
+    if local == plan.total.settings.get(postgres.PASSWORD) and SECRET_NAME.search(name):
+        local = reference("PGPASSWORD")
+    if local in (plan.total.environment.get(name), reference(name)):
+        return ""
+    if name in plan.total.environment:
+        return f"{client.name} has another value of {name} than the project file; check which one tests need"
+    if not is_accepted_in_env(name):
+        return f"{name} is not copied, because [env] does not accept its name"
+    plan.total.environment[name] = local
+    plan.origins[name] = client
+    return ""
+
+
+def _copy_port(plan: Plan, client: Container, host: str, candidates: list[str]) -> str:
+    """Adds the variable with the port of a copied host to `[env]`. Returns a note or an empty string."""
+    ports = [name for name in candidates if is_variable_name(name) and is_port_of(host, name)]
+    for name in ports:
+        plan.total.environment.setdefault(name, client.environment[name])
+        plan.origins.setdefault(name, client)
+    if candidates and not ports:
+        return f"{host} is copied without a port; if that is in {' or '.join(candidates)}, set it in [env]"
+    return ""

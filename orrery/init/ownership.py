@@ -1,0 +1,75 @@
+"""Distinguishes the project's own containers from third-party ones, and the servers that only the latter use."""
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+from orrery.init.applications import mentions
+from orrery.init.container import ComposeProject, Container
+from orrery.init.images import image_name, is_known_server
+from orrery.init.mounted_files import find_host_names, read_mounted_variables
+
+_APPLICATION_NAMES = ("api", "app", "backend", "server", "web", "webserver", "worker")
+_TOOL = re.compile(
+    "admin|pgweb|pgbouncer|exporter|backup|commander|insight|console|-ui$|kafdrop|akhq|kibana|dashboards|^mc$|cli$"
+    "|flyway|liquibase|migrate|dbmate|nginx|haproxy|zookeeper"
+)
+"""Matches the images that operate on another container's data, and have none of their own."""
+_SINKS = re.compile("mail|smtp|inbucket|jaeger|all-in-one")
+
+
+def mark_application_images(project: ComposeProject) -> None:
+    """Marks the containers that run a release of the project, unless another one runs its source."""
+    containers = project.containers.values()
+    servers = [container for container in containers if is_known_server(container)]
+    others = [container for container in containers if container not in servers]
+    clients = [client for client in others if any(mentions(client, server) for server in servers)]
+    built_images = {container.image for container in containers if container.is_built}
+    has_source = any(client.is_application for client in clients)
+    names = f"{project.variables.get('COMPOSE_PROJECT_NAME', '')} {Path.cwd().name}".lower()
+    words = set(re.findall("[a-z0-9]{4,}", names)) - {"compose", "docker"}
+    for client in clients:
+        has_project_name = not words.isdisjoint(re.split("[^a-z0-9]", image_name(client)))
+        is_release = not has_source and (client.name in _APPLICATION_NAMES or has_project_name)
+        client.has_application_image = client.image in built_images or (is_release and not _is_tool(client))
+
+
+def find_private_servers(project: ComposeProject) -> dict[str, list[str]]:
+    """Returns the servers that only third-party containers use, each with the names of those containers.
+
+    A server is private only if the project evidently has another one for itself.
+    """
+    servers = [container for container in project.containers.values() if is_known_server(container)]
+    users: dict[str, list[Container]] = {server.name: [] for server in servers}
+    for client in project.containers.values():
+        if client.name in users or (_is_tool(client) and not client.is_application):
+            continue
+        in_files = find_host_names(client, servers)
+        configured = client.with_defaults(read_mounted_variables(client))
+        for server in servers:
+            if server.name in in_files or mentions(configured, server.seen_from(client)):
+                users[server.name].append(client)
+    private = {}
+    for server in servers:
+        if _is_private(server, servers, users):
+            private[server.name] = [owner.name for owner in users[server.name]]
+    return private
+
+
+def _is_private(server: Container, servers: list[Container], users: Mapping[str, list[Container]]) -> bool:
+    owners = users[server.name]
+    if not owners or any(owner.is_application for owner in owners):
+        return False
+    is_published = bool(server.ports) or server.uses_host_network
+    if any(user.is_application for clients in users.values() for user in clients):
+        return not is_published or any(owner.name in server.name for owner in owners)
+    # The application runs on the host, so its own server has a published port.
+    for other in servers:
+        is_for_host = other.ports and not any(user in owners for user in users[other.name])
+        if is_for_host and not _SINKS.search(image_name(other)):
+            return not is_published
+    return False
+
+
+def _is_tool(container: Container) -> bool:
+    return _TOOL.search(image_name(container)) is not None

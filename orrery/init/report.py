@@ -1,0 +1,81 @@
+"""Formats the report of `orrery init`: first what the user must do, then the outcome for each container."""
+
+import os
+import shlex
+from collections.abc import Iterator
+
+from orrery.init.container import ComposeProject
+from orrery.init.draft import Plan, Replacement, Task, list_names
+
+
+def report_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
+    """Yields the lines of the report."""
+    tasks = list(dict.fromkeys(_tasks(project, plan)))
+    if tasks:
+        yield "To do:"
+    yield from (f"  {number}. {task}" for number, task in enumerate(tasks, 1))
+    if plan.replaced:
+        yield "Replaced:"
+    width = max(map(len, plan.replaced), default=0)
+    for name, part in plan.replaced.items():
+        yield f"  {name:<{width}}  {_describe(part)}"
+        yield from (f"  {'':<{width}}  note: {note}" for note in part.notes if not isinstance(note, Task))
+    yield from _remaining_lines(project, plan)
+    yield from (f"Note: {note}" for note in plan.total.notes if not isinstance(note, Task))
+    if len(project.paths) > 1:
+        yield f"Note: these files were read: {', '.join(map(str, project.paths))}"
+
+
+def _tasks(project: ComposeProject, plan: Plan) -> Iterator[str]:
+    yield from (f"Correct {problem}" for problem in project.problems)
+    if not plan.total.services:
+        return
+    for name, part in plan.replaced.items():
+        yield from (f"{name}: {note}" for note in part.notes if isinstance(note, Task))
+    yield from (note for note in plan.total.notes if isinstance(note, Task))
+    if project.is_workflow:
+        replaced = list_names(list(plan.replaced))
+        yield f"Remove {replaced} from the workflow's `services`, and run the tests with `orrery run -- COMMAND`."
+        return
+    published = [name for name, part in plan.replaced.items() if any(part.ports.values())]
+    if published:
+        yield f"Free the ports: {_compose_command(project, 'stop', *published)}"
+    active = [name for name in plan.clients if project.is_active(project.containers[name])]
+    applications = [name for name in plan.clients if project.containers[name].is_application]
+    others = [name for name in active if name not in applications]
+    override = "To keep containers connected, use `orrery init --override` instead."
+    if applications:
+        yield f"Run {list_names(applications)} on this machine, with `orrery run -- COMMAND`. {override}"
+    if others:
+        servers = list(dict.fromkeys(server for name in others for server in plan.clients[name]))
+        task = f"Do not start {list_names(others)}, which cannot reach {list_names(servers)} from a container."
+        yield task if applications else f"{task} {override}"
+
+
+def _compose_command(project: ComposeProject, *arguments: str) -> str:
+    files = [word for path in project.paths for word in ("-f", os.fspath(path))]
+    return shlex.join(["docker", "compose", *files, *arguments])
+
+
+def _remaining_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
+    """Yields the containers that stay, grouped by their reason. The tasks name the clients of replaced servers."""
+    by_reason: dict[str, list[str]] = {}
+    for name, reason in plan.kept.items():
+        if name not in plan.clients or reason:
+            by_reason.setdefault(reason, []).append(name)
+    if by_reason:
+        yield "Still needs `services`:" if project.is_workflow else "Still needs compose:"
+    for reason, names in sorted(by_reason.items()):
+        yield f"  {', '.join(names)}  {reason}".rstrip()
+
+
+def _describe(part: Replacement) -> str:
+    ports = ", ".join(str(number) for numbers in part.ports.values() for number in numbers)
+    phrases = []
+    if part.services:
+        services = ", ".join(part.services)
+        phrases.append(f"{services} on {ports}" if ports else services)
+    phrases += [f"{noun} {', '.join(names)}" for noun, names in part.resources.items() if names]
+    if part.init:
+        phrases.append("init scripts")
+    return "; ".join(phrases) or "not needed"
