@@ -23,7 +23,7 @@ class ForeignPortError(Exception):
 
 def mentions(client: Container, server: Container) -> bool:
     """Returns whether a container depends on another, or has its address in a variable."""
-    if server.name in client.depends_on:
+    if server.name in (*client.depends_on, client.network_of):
         return True
     return any(has_address(name, value, server) for name, value in client.environment.items())
 

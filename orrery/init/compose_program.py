@@ -68,10 +68,11 @@ def load_compose(paths: Sequence[Path], environment: Mapping[str, str]) -> Compo
     if result is None:
         return project
     if result.returncode:
-        is_explained = project.problems or any(container.missing for container in project.containers.values())
+        _, _, error = result.stderr.strip().rpartition("\n")
+        missing = [os.path.basename(name) for each in project.containers.values() for name in each.missing]  # noqa: PTH119
+        is_explained = project.problems or any(name in error for name in missing)
         if not is_explained:
-            _, _, last_line = result.stderr.strip().rpartition("\n")
-            project.problems.append(f"`docker compose config` fails: {last_line}")
+            project.problems.append(f"the error that `docker compose config` reports: {error}")
         return project
     try:
         resolved = read_resolved(result.stdout, project).containers

@@ -25,6 +25,7 @@ from orrery.project.inherited import without_redirections
 from orrery.project.templates import is_variable_name
 
 Servers = list[tuple[Container, Replacement]]
+_LOGIN_SETTINGS = ("cache.password", "aws.root_access_key", "aws.root_secret_key")
 _LOCAL_ADDRESS = re.compile(r"\blocalhost\b|127\.0\.0\.1")
 _LOGIN_OR_PORT = re.compile("(?:REDIS|SMTP)_(?:PORT|USER|USERNAME|PASS|PASSWORD)|PG(?:USER|DATABASE)")
 """Matches the variables that `orrery run` does not inherit, although they are not addresses."""
@@ -41,9 +42,12 @@ def connect_clients(plan: Plan, project: ComposeProject) -> None:
     applications = []
     kept = [project.containers[name] for name in plan.kept]
     for container in sorted(kept, key=lambda each: not project.is_active(each)):
-        client = container
-        if container.is_application and not project.is_workflow:
+        if project.is_workflow:
+            client = container
+        elif container.is_application:
             client = container.with_defaults(read_mounted_variables(container))
+        else:
+            client = project.without_shared_variables(container)
         servers = [
             (project.containers[name].seen_from(client), part) for name, part in plan.replaced.items() if part.services
         ]
@@ -54,13 +58,12 @@ def connect_clients(plan: Plan, project: ComposeProject) -> None:
         if client.is_application:
             _convert_application(plan, project, client, servers)
             places += [f"{place} ({name})" for name, found in in_files.items() for place in found]
-            if used:
-                applications.append(client)
+            applications.append(client)
     if places:
         listed = list_names(list(dict.fromkeys(places)))
         advice = "except under `orrery run` on Linux, use localhost there"
         plan.total.notes.append(Task(f"These lines name replaced containers: {listed}; {advice}"))
-    _load_env_files(plan, project, applications)
+    _load_env_files(plan, project, [client for client in applications if client.name in plan.clients])
     if not project.is_workflow:
         _report_other_variables(plan, project, applications)
 
@@ -80,7 +83,8 @@ def _load_env_files(plan: Plan, project: ComposeProject, applications: list[Cont
 
 def _report_other_variables(plan: Plan, project: ComposeProject, applications: list[Container]) -> None:
     """Reports the variables that an application lacks on the host, and those that name a remaining container."""
-    remaining = [project.containers[name] for name in plan.kept if name not in plan.clients]
+    remaining = [project.containers[name] for name in plan.kept]
+    remaining = [each for each in remaining if not (each.is_application and each.name in plan.clients)]
     addresses: dict[str, str] = {}
     for client in applications:
         for name, value in client.environment.items():
@@ -91,7 +95,8 @@ def _report_other_variables(plan: Plan, project: ComposeProject, applications: l
         advice = "publish their ports, and set these variables in [env] with localhost"
         listed = list_names(list(addresses.values()))
         plan.total.notes.append(Task(f"These variables name containers that stay in compose: {listed}; {advice}"))
-    declared = {name: value for client in applications for name, value in client.declared.items() if value}
+    on_host = [client for client in applications if client.name in plan.clients]
+    declared = {name: value for client in on_host for name, value in client.declared.items() if value}
     services = [service_name(service) for service in plan.total.services]
     others = [name for name in without_redirections(declared, services) if name not in plan.total.environment]
     others = [name for name in others if name not in addresses]
@@ -106,21 +111,20 @@ def _convert_application(plan: Plan, project: ComposeProject, client: Container,
     for server, part in servers:
         if postgres.SERVICE in part.services:
             converted |= convert_variables(client, server, part)
+    logins = [plan.total.settings.get(setting) for setting in _LOGIN_SETTINGS]
     notes = []
     for name, value in client.environment.items():
         is_withheld = not without_redirections({name: value}, services)
-        is_cache_password = SECRET_NAME.search(name) and value == plan.total.settings.get("cache.password")
-        is_local = client.uses_host_network and _LOCAL_ADDRESS.search(value)
+        is_login = SECRET_NAME.search(name) and value in logins and not (is_withheld and name.startswith("AWS_"))
+        is_local = (client.uses_host_network or client.network_of) and _LOCAL_ADDRESS.search(value)
         if name in converted:
             notes.append(_copy_variable(plan, client, name, converted[name]))
-        elif is_cache_password or (is_withheld and is_local):
+        elif is_login or (is_withheld and is_local):
             notes.append(_copy_variable(plan, client, name, value))
         else:
             notes.append(_convert_address(plan, client, name, servers, published))
             if is_withheld and _belongs_to_copied_host(plan, client, name):
                 notes.append(_copy_variable(plan, client, name, value))
-        if is_withheld or name in plan.total.environment:
-            notes += _describe_overridden_address(plan, project, client, name)
     plan.total.notes += [Task(note) for note in dict.fromkeys(notes) if note and note not in plan.total.notes]
 
 
@@ -130,17 +134,6 @@ def _belongs_to_copied_host(plan: Plan, client: Container, name: str) -> bool:
     prefix = "PG" if name.startswith("PG") else f"{name.partition('_')[0]}_"
     host = client.environment.get(f"{prefix}HOST", "")
     return client.uses_host_network or (host in plan.replaced and not name.endswith("PORT"))
-
-
-def _describe_overridden_address(plan: Plan, project: ComposeProject, client: Container, name: str) -> list[str]:
-    notes = []
-    for kept in plan.kept:
-        if has_address(name, client.environment[name], project.containers[kept].seen_from(client)):
-            is_reported = any(f"'s {name} names {kept}," in note for note in plan.total.notes)
-            if not is_reported:
-                problem = f"{client.name}'s {name} names {kept}, which stays in compose"
-                notes.append(f"{problem}, but Orrery sets or removes that variable")
-    return notes
 
 
 def _convert_address(plan: Plan, client: Container, name: str, servers: Servers, published: set[int]) -> str:

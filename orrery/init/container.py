@@ -85,6 +85,8 @@ class Container:
     @property
     def is_application(self) -> bool:
         """Whether it runs the project's own code."""
+        if self.base_image:
+            return False
         return self.is_built or self.mounts_project or self.has_application_image
 
     def seen_from(self, client: "Container") -> "Container":
@@ -133,6 +135,14 @@ class ComposeProject:
         """Returns whether `docker compose up` starts a container, given the active profiles."""
         active = self.variables.get("COMPOSE_PROFILES", "").split(",")
         return not container.profiles or "*" in active or any(profile in active for profile in container.profiles)
+
+    def without_shared_variables(self, container: Container) -> Container:
+        """Returns a container without the variables of the files that others also load, which it may not read."""
+        others = [other for other in self.containers.values() if other.name != container.name]
+        files = {file for other in others for file in other.env_files}
+        shared = {each.name for each in container.variables if each.file in files} - container.declared.keys()
+        own = {name: value for name, value in container.environment.items() if name not in shared}
+        return replace(container, environment=own)
 
     def is_public(self, value: str) -> bool:
         """Returns whether a value is written in a compose file, which is normally committed, unlike `.env`."""

@@ -58,7 +58,7 @@ def resolve_build(container: Container) -> Container:
     if not is_known_server(resolved):
         return container
     if stage.steps:
-        return replace(container, base_image=stage.image)
+        return replace(container, base_image=stage.image, entrypoint=resolved.entrypoint, command=resolved.command)
     return resolved
 
 

@@ -13,6 +13,7 @@ from plugin.resources import KINDS
 from runtime.toml_writer import Value
 
 NAMES_LISTED_MAX = 6
+PASSWORD_SETTINGS = ("cache.password", "postgres.password", "aws.root_secret_key")
 
 
 class Task(str):
@@ -71,7 +72,7 @@ class Replacement:
     @property
     def passwords(self) -> list[str]:
         """The passwords of the servers."""
-        values = [self.settings.get("cache.password"), self.settings.get("postgres.password")]
+        values = [self.settings.get(name) for name in PASSWORD_SETTINGS]
         return [str(each) for each in (*values, *(role.get("password") for role in self.roles.values())) if each]
 
 

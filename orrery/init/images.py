@@ -54,7 +54,7 @@ def is_known_server(container: Container) -> bool:
 
 def suggest_service(container: Container) -> str:
     """Returns advice for a container whose protocol Orrery serves although it is not converted, or an empty string."""
-    if container.base_image and not container.entrypoint and not container.command:
+    if container.base_image and not container.entrypoint and (container.ports or not container.command):
         with suppress(NotReplaceable):
             part = replace_container(Container(container.name, container.base_image))
             if part is not None and part.services:

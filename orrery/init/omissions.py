@@ -19,15 +19,11 @@ def describe_omissions(project: ComposeProject, container: Container, part: Repl
     if not part.services:
         return
     converted_values = {*map(str, part.settings.values()), *part.environment.values()}
-    # A file that other containers also load has their secrets too.
-    others = [other for other in project.containers.values() if other is not container]
-    shared_files = {file for other in others for file in other.env_files}
-    shared = {each.name for each in container.variables if each.file in shared_files} - container.declared.keys()
     credentials = []
-    for name, value in container.environment.items():
+    for name, value in project.without_shared_variables(container).environment.items():
         is_converted = value in converted_values or name in part.converted
         is_credential = _AUTHENTICATION.search(name) and not _NOT_A_CREDENTIAL.match(name)
-        if value and is_credential and not is_converted and name not in shared:
+        if value and is_credential and not is_converted:
             credentials.append(name)
     if credentials:
         yield f"its authentication is not converted: {', '.join(credentials)}"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from orrery.init.applications import LOCAL_HOST
 from orrery.init.container import ComposeProject, Container, Variable
-from orrery.init.draft import Plan, Task, has_reference, reference
+from orrery.init.draft import PASSWORD_SETTINGS, Plan, Task, has_reference, reference
 from orrery.project.env_file import read_env_file
 from orrery.project.expansion import DOTENV, read_dotenv
 from orrery.project.templates import is_variable_name
@@ -16,9 +16,9 @@ from runtime.toml_writer import Value
 
 SECRET_NAME = re.compile("KEY|SECRET|TOKEN|PASS|PWD|CREDENTIAL|AUTH", re.IGNORECASE)
 _PASSWORD_NAME = re.compile("PASS|PWD", re.IGNORECASE)
+_SERVER_NAME = re.compile("POSTGRES|PG|DB|DATABASE|REDIS|VALKEY|MINIO", re.IGNORECASE)
 _EMBEDDED_SECRET = re.compile(r"(?<=:)([^:/@]++)(?=@)|(?:password|pwd|secret|token|key)=([^&,;\s]++)", re.IGNORECASE)
 _USER_WITHOUT_PASSWORD = re.compile(r"//([^:@]{1,256}+)@")
-_PASSWORD_SETTINGS = ("cache.password", "postgres.password")
 
 
 def protect_secrets(plan: Plan, project: ComposeProject, environment: Mapping[str, str] | None) -> None:
@@ -38,7 +38,7 @@ def protect_secrets(plan: Plan, project: ComposeProject, environment: Mapping[st
     plan.total.roles = {name: dict(role) for name, role in plan.total.roles.items()}
     for role in plan.total.roles.values():
         _replace_password(role, "password", passwords)
-    for setting in _PASSWORD_SETTINGS:
+    for setting in PASSWORD_SETTINGS:
         _replace_password(plan.total.settings, setting, passwords)
     for name in list(plan.total.environment):
         _protect_variable(plan, project, name, finder, passwords)
@@ -61,7 +61,9 @@ def _protect_variable(
         return
     for start, end in reversed(list(_find_secrets(name, value))):
         secret = value[start:end]
-        text = finder.find(secret, container) or passwords.get(secret, "")
+        text = passwords.get(secret, "")
+        if not has_reference(text):
+            text = finder.find(secret, container) or text
         if text:
             value = value[:start] + text + value[end:]
         elif not has_reference(secret) and not project.is_public(secret):
@@ -100,7 +102,7 @@ class _ReferenceFinder:
         candidates = [each for each in container.variables if each.value == value and is_variable_name(each.name)]
         if self._project.is_public(value):  # A word such as `postgres` can be equal to any variable by chance.
             candidates = [each for each in candidates if SECRET_NAME.search(each.name)]
-        candidates.sort(key=lambda each: not _PASSWORD_NAME.search(each.name))
+        candidates.sort(key=_unlikeliness)
         for variable in candidates:
             if self._make_available(variable, self._environment):
                 return reference(f"{variable.name}:-{variable.default}" if variable.default else variable.name)
@@ -114,6 +116,13 @@ class _ReferenceFinder:
                 self._env_files[:] = files
                 return True
         return False
+
+
+def _unlikeliness(variable: Variable) -> tuple[bool, bool, bool]:
+    """Orders variables with equal values, as in a template whose passwords are all `changethis`."""
+    is_password = _PASSWORD_NAME.search(variable.name) is not None
+    names_server = _SERVER_NAME.search(variable.name) is not None
+    return not is_password, variable.file is not None, not names_server
 
 
 def _resolve(env_files: list[Path], environment: Mapping[str, str]) -> dict[str, str]:

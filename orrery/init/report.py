@@ -30,26 +30,30 @@ def _tasks(project: ComposeProject, plan: Plan) -> Iterator[str]:
     yield from (f"Correct {problem}" for problem in project.problems)
     if not plan.total.services:
         return
+    if project.is_workflow:
+        replaced = list_names(list(plan.replaced))
+        yield f"Remove {replaced} from the workflow's `services`, and run the tests with `orrery run -- COMMAND`"
+    else:
+        yield from _container_tasks(project, plan)
     for name, part in plan.replaced.items():
         yield from (f"{name}: {note}" for note in part.notes if isinstance(note, Task))
     yield from (note for note in plan.total.notes if isinstance(note, Task))
-    if project.is_workflow:
-        replaced = list_names(list(plan.replaced))
-        yield f"Remove {replaced} from the workflow's `services`, and run the tests with `orrery run -- COMMAND`."
-        return
+
+
+def _container_tasks(project: ComposeProject, plan: Plan) -> Iterator[str]:
     published = [name for name, part in plan.replaced.items() if any(part.ports.values())]
     if published:
         yield f"Free the ports: {_compose_command(project, 'stop', *published)}"
-    active = [name for name in plan.clients if project.is_active(project.containers[name])]
-    applications = [name for name in plan.clients if project.containers[name].is_application]
-    others = [name for name in active if name not in applications]
-    override = "To keep containers connected, use `orrery init --override` instead."
+    clients = [project.containers[name] for name in plan.clients]
+    applications = [client.name for client in clients if client.is_application]
+    others = [client.name for client in clients if not client.is_application and project.is_active(client)]
     if applications:
-        yield f"Run {list_names(applications)} on this machine, with `orrery run -- COMMAND`. {override}"
+        on_host = f"Run {list_names(applications)} on this machine with `orrery run -- COMMAND`"
+        yield f"{on_host}, or use `orrery init --override` to stay in compose"
     if others:
         servers = list(dict.fromkeys(server for name in others for server in plan.clients[name]))
-        task = f"Do not start {list_names(others)}, which cannot reach {list_names(servers)} from a container."
-        yield task if applications else f"{task} {override}"
+        remedy = "Use `orrery init --override` instead"
+        yield f"{remedy} if {list_names(others)} must reach {list_names(servers)}: containers cannot reach this cluster"
 
 
 def _compose_command(project: ComposeProject, *arguments: str) -> str:
@@ -58,15 +62,17 @@ def _compose_command(project: ComposeProject, *arguments: str) -> str:
 
 
 def _remaining_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
-    """Yields the containers that stay, grouped by their reason. The tasks name the clients of replaced servers."""
+    """Yields the containers that stay, grouped by their reason."""
     by_reason: dict[str, list[str]] = {}
     for name, reason in plan.kept.items():
-        if name not in plan.clients or reason:
+        runs_on_host = name in plan.clients and project.containers[name].is_application
+        if not runs_on_host:
             by_reason.setdefault(reason, []).append(name)
     if by_reason:
         yield "Still needs `services`:" if project.is_workflow else "Still needs compose:"
     for reason, names in sorted(by_reason.items()):
-        yield f"  {', '.join(names)}  {reason}".rstrip()
+        listed = ", ".join(names)
+        yield f"  {listed}: {reason}" if reason else f"  {listed}"
 
 
 def _describe(part: Replacement) -> str:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from orrery.init.command import format_project
-from orrery.init.compose import read_compose
+from orrery.init.compose_program import load_project_files
 from orrery.init.plan import make_plan
 from orrery.main import main
 from orrery.project.file import load_project
@@ -114,13 +114,13 @@ def test_includes_extensions_and_overrides_are_merged():
     assert project["settings"] == {"cache.databases": 4}
 
 
-def test_aws_keys_from_the_env_file_are_not_written(capsys):
+def test_aws_keys_from_the_env_file_are_not_written():
     write(".env", "export KEY=real-key\r\nSECRET=\"real-${KEY}\" # comment\r\nPASSWORD='a$b'\r\n")
     text = PLAIN.replace("admin", "$KEY").replace(": password", ": $SECRET").replace("hunter2", "${PASSWORD}")
     settings = convert(text)["settings"]
     assert settings.keys() == {"cache.password", "objects.dialect", "dev.allowed_origins"}
-    assert settings["cache.password"] == "a$b"
-    assert "its password is not in the compose file" in capsys.readouterr().out
+    assert settings["cache.password"] == "${PASSWORD}"
+    assert "cache.password=a$b" in load_project(Path("orrery.toml")).settings
 
 
 def test_localstack_keeps_its_init_scripts_and_their_variables(capsys):
@@ -211,7 +211,7 @@ def test_an_application_gets_local_addresses(capsys):
     """)
     assert project["env"] == {"BROKER": "redis://:redis@localhost:6380/1", "REDIS_HOST": "localhost"}
     assert project["ports"] == {"redis": [6380, 6379]}
-    assert "it uses redis, which it cannot reach" in capsys.readouterr().out
+    assert "Run web on this machine" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(("source", "is_application"), [(".", True), ("./", True), ("..", True), ("./data", False)])
@@ -257,7 +257,7 @@ def test_a_mutated_file_gives_valid_toml_or_an_error(compose, variables):
     write("compose.yml", compose)
     write(".env", variables)
     with suppress(OperatorError):
-        assert tomllib.loads(format_project(make_plan(read_compose([Path("compose.yml")], {})).total))["dev"]
+        assert tomllib.loads(format_project(make_plan(load_project_files(["compose.yml"], {}), {}).total))["dev"]
 
 
 def test_a_later_env_file_overrides_an_earlier_one_but_not_the_environment():
@@ -283,10 +283,18 @@ def test_secrets_from_outside_the_compose_file_are_not_copied_to_variables(capsy
             environment:
               - STORAGE=http://user:$OUTSIDE@aws:4566/a
               - QUEUE=http://aws:4566/?token=$OUTSIDE
+              - JOINED=http://user:x$OUTSIDE@aws:4566/a
               - AUTH_CACHE=redis://:$CACHE@redis:6379
     """)
-    assert project["env"] == {"TEST_KEY": "dummy", "BUCKET": "photos", "AUTH_CACHE": "redis://:hunter2@localhost:6379"}
-    assert capsys.readouterr().out.count("is not copied, because it may contain a secret") == 3
+    assert project["env"] == {
+        "STRIPE_KEY": "${STRIPE_KEY}",
+        "TEST_KEY": "dummy",
+        "BUCKET": "${BUCKET}",
+        "STORAGE": "http://user:${OUTSIDE}@localhost:4566/a",
+        "QUEUE": "http://localhost:4566/?token=${OUTSIDE}",
+        "AUTH_CACHE": "redis://:${CACHE}@localhost:6379",
+    }
+    assert "JOINED is not copied, because it may contain a secret" in capsys.readouterr().out
 
 
 def test_a_variable_that_a_shell_cannot_export_is_omitted(capsys):
@@ -344,7 +352,7 @@ def test_the_servers_that_the_host_uses_are_replaced(capsys):
     """)
     assert project["ports"] == {"redis": 6380, "kafka": [19092, 29092]}
     kept = capsys.readouterr().out.partition("Still needs compose:")[2].partition("Note:")[0].strip()
-    assert sorted(line.split()[0] for line in kept.splitlines()) == ["application", "internal"]
+    assert sorted(line.split()[0] for line in kept.splitlines()) == ["application", "internal:"]
 
 
 @pytest.mark.parametrize("option", ['--requirepass "$$(cat /p)"', "$${P:+--requirepass $$P}", "--include /secrets"])
@@ -512,8 +520,7 @@ def test_a_host_brings_its_port_and_a_server_that_stays_is_reported(capsys):
     """)
     assert project["env"] == {"CACHE_URL": "redis://localhost:6380/3", "HOST_MAIN": "localhost", "PORT_MAIN": "6380"}
     report = capsys.readouterr().out
-    assert "app's REDIS_URL names queue, which stays in compose" in report
-    assert "worker's CACHE_URL names queue" in report
+    assert "name containers that stay in compose: REDIS_URL (queue), CACHE_URL (queue);" in report
     assert "OPTIONS is not copied; if it is an address of redis" in report
 
 

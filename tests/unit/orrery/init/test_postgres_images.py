@@ -22,7 +22,7 @@ def test_the_login_and_the_port(capsys):
     project = convert(server("ports: [5433:5432]", "postgres:16", "POSTGRES_USER: Shop, POSTGRES_PASSWORD: 'p$$w'"))
     assert (project["services"], project["ports"]) == (["postgres"], {"postgres": 5433})
     assert project["settings"] == {"postgres.user": "Shop", "postgres.database": "Shop", "postgres.password": "p$w"}
-    assert capsys.readouterr().out.lower().count("note") == 1  # It explains `unset`.
+    assert capsys.readouterr().out.lower().count("note") == 0
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ def test_the_login_and_the_port(capsys):
     [
         ("docker.io/library/postgres:9.6-alpine", None, "PostgreSQL 9, but Orrery will run the installed 16.4"),
         ("localhost:5000/postgres:17@sha256:15", None, "PostgreSQL 17,"),
-        ("postgis/postgis:15-3.4", ["postgis"], "PostgreSQL 15,"),
+        ("kartoza/postgis:15-3.4", ["postgis"], "PostgreSQL 15,"),
         ("pgvector/pgvector:0.8.0-pg16", None, "the extension vector"),
         ("timescale/timescaledb:2.14.2-pg14", ["timescaledb"], "PostgreSQL 14,"),
     ],
@@ -69,7 +69,30 @@ def test_the_variables_with_which_the_tests_choose_another_database_are_not_expo
 def test_a_copied_url_that_overrides_the_database_of_the_tests_gets_a_note(capsys):
     write("config/database.yml", "test:\n  database: shop_test\n")
     convert(server() + application({"DATABASE_URL": "postgres://db/shop"}))
-    assert "Note: DATABASE_URL overrides config/database.yml" in capsys.readouterr().out
+    assert ". DATABASE_URL overrides config/database.yml" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("tag", "geocoder"), [("16-3.4", ["fuzzystrmatch", "postgis_tiger_geocoder"]), ("18-3.7", [])])
+def test_the_extensions_and_the_template_of_the_postgis_image(tag, geocoder):
+    extensions = ["postgis", "postgis_topology", *geocoder]
+    assert convert(server(image=f"postgis/postgis:{tag}"))["create"]["databases"] == [
+        {"name": "postgres", "extensions": extensions},
+        {"name": "template_postgis", "extensions": extensions},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("image", "arguments", "options"),
+    [
+        ("postgres:16-alpine", "", ["--lc-collate=C"]),
+        ("postgres:16-alpine", "--locale-provider=icu", ["--locale-provider=icu"]),
+        ("postgres:16", "--set fsync=off", None),
+    ],
+)
+def test_alpine_images_sort_by_code_point(image, arguments, options):
+    settings = convert(server(image=image, variables=f"POSTGRES_INITDB_ARGS: '{arguments}'"))["settings"]
+    assert settings.get("postgres.initdb_options") == options
+    assert ("postgres.parameters" in settings) == ("fsync" in arguments)
 
 
 def test_bitnamis_variables_and_a_secret(capsys):
@@ -131,7 +154,7 @@ def test_several_containers_share_one_server(capsys):
         "databases": ["a", {"name": "t", "owner": "a"}, {"name": "b", "owner": "b"}],
     }
     report = capsys.readouterr().out
-    assert "postgres: it is a replica" in report
+    assert "copy: it is a replica" in report
     for reason in ("share the database a with db", "share the role b with other", "does not only start the server"):
         assert reason in report
 
@@ -184,7 +207,7 @@ def test_pgbouncer_and_pgadmin(capsys):
     assert project["env"] == {"URL": "postgres://a:secret@localhost:6432/b"}
     report = capsys.readouterr().out
     assert "there is no pooling" in report
-    assert "dpage/pgadmin4: it cannot reach PostgreSQL" in report
+    assert "if ui must reach db, pool" in report
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,56 @@
+"""`${NAME}` and `env_file` in a project file."""
+
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from orrery.project.environment import application_variables
+from orrery.project.expansion import Expander, escape_references
+from orrery.project.file import parse_project
+from orrery.project.options import check_project
+from plugin.errors import OperatorError
+
+
+def test_the_shell_precedes_env_file_which_precedes_dotenv(tmp_path):
+    (tmp_path / ".env").write_text("BUCKET=photos\nPASSWORD=dotenv\nPORT=1\n")
+    (tmp_path / "app.env").write_text("PASSWORD=listed\nPORT=2\n")
+    text = """
+        env_file = ["app.env"]
+        ports = { redis = "${PORT}", s3 = "${S3_PORT:-9001}" }
+        create = { buckets = ["${BUCKET}"], commands = ["echo ${BUCKET}"] }
+        settings = { "cache.password" = "${PASSWORD}$x$$" }
+    """
+    project = parse_project(text, tmp_path / "orrery.toml", {"PORT": "6380"})
+    assert project.ports == {"redis": [6380], "s3": [9001]}
+    assert [resource.name for resource in project.resources.values()] == ["photos"]
+    assert (project.commands, project.settings) == (["echo ${BUCKET}"], ["cache.password=listed$x$$"])
+
+
+@pytest.mark.parametrize("text", ["${A}", "$${A}", "$$", "$A", "${A:-b}${", "${aws:username}"])
+def test_an_escaped_value_expands_to_itself(text):
+    assert Expander({"A": "a"}).expand(escape_references(text), ("settings",)) == text
+
+
+def test_a_missing_variable_or_file_gets_a_warning_with_its_line(tmp_path, capsys):
+    text = 'env_file = ["app.env"]\n[settings]\n"cache.password" = "${PASSWORD}"'
+    check_project(parse_project(text, tmp_path / "orrery.toml", {}))
+    warnings = capsys.readouterr().err
+    assert "line 1: the file app.env does not exist" in warnings
+    assert "line 3: PASSWORD is not set" in warnings
+
+
+def test_an_invalid_env_file_is_rejected_with_its_line(tmp_path):
+    (tmp_path / "app.env").write_text("A='two\nlines'\nB=\"open\n")
+    with pytest.raises(OperatorError, match=r"app\.env, line 3: the value of B has no closing quote"):
+        parse_project('env_file = ["app.env"]', tmp_path / "orrery.toml", {})
+
+
+def test_the_application_gets_its_env_file_without_variables_that_redirect_clients(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "environ", {"LEVEL": "shell"})
+    (tmp_path / ".env").write_text("ONLY_FOR_REFERENCES=a\n")
+    (tmp_path / "app.env").write_text("KEY=b\nLEVEL=file\nAWS_PROFILE=real\nREDIS_URL=c\nREDIS_PASSWORD=d\nDB=e\n")
+    text = 'env_file = ["app.env"]\nunset = ["DB"]\n[env]\nBOTH = "${ONLY_FOR_REFERENCES}${REDIS_PASSWORD}"'
+    project = parse_project(text, tmp_path / "orrery.toml", os.environ)
+    variables = application_variables(None, SimpleNamespace(services=["cache"]), project, {"REDIS_URL": "own"})
+    assert variables == {"KEY": "b", "REDIS_URL": "own", "BOTH": "ad"}
