@@ -45,7 +45,7 @@ def may_have_address(variable: str, value: str, server: Container) -> bool:
 
 
 def find_port_variables(client: Container, part: Replacement) -> list[str]:
-    """Returns the variables that may have a server's port. `PORT` is the application's own, and `PGPORT` is always set."""
+    """Returns the variables that may have a server's port. `PORT` is the application's, and `PGPORT` is set."""
     ports = {str(port) for port in part.container_ports.values()}
     names = [name for name, value in client.environment.items() if value in ports]
     return [name for name in names if "PORT" in name.upper() and name.upper() not in ("PORT", "PGPORT")]

@@ -55,7 +55,7 @@ def run(compose_files: list[str], prints: bool) -> int:
     if compose_files:
         project = load_project_files(compose_files, os.environ)
         plan = make_plan(project, os.environ)
-        keep_database_choice(plan.total)
+        keep_database_choice(plan.total, is_for_tests=project.is_workflow)
         report = "\n".join(map(escape_unprintable, report_lines(project, plan)))
         if not plan.total.services:
             raise OperatorError(f"Orrery replaces none of the containers, so no file was written.\n{report}")

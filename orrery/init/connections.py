@@ -69,7 +69,7 @@ def connect_clients(plan: Plan, project: ComposeProject) -> None:
 
 
 def _load_env_files(plan: Plan, project: ComposeProject, applications: list[Container]) -> None:
-    """Lists the applications' environment files. The later file takes precedence, so the first application's is last."""
+    """Lists the applications' environment files. A later file takes precedence, so the first application's is last."""
     for client in applications:
         # The project file rejects a file with an invalid line.
         valid = [file for file in client.env_files if not any(f"{file}, line" in each for each in project.problems)]
@@ -101,7 +101,9 @@ def _report_other_variables(plan: Plan, project: ComposeProject, applications: l
     others = [name for name in without_redirections(declared, services) if name not in plan.total.environment]
     others = [name for name in others if name not in addresses]
     if others:
-        plan.total.notes.append(Task(f"Add to [env] those variables that you need on the host: {list_names(others)}"))
+        plan.total.notes.append(
+            Task(f"Add to [env] those variables that you need on the host: {list_names(sorted(others))}")
+        )
 
 
 def _convert_application(plan: Plan, project: ComposeProject, client: Container, servers: Servers) -> None:
@@ -122,7 +124,8 @@ def _convert_application(plan: Plan, project: ComposeProject, client: Container,
         elif is_login or (is_withheld and is_local):
             notes.append(_copy_variable(plan, client, name, value))
         else:
-            notes.append(_convert_address(plan, client, name, servers, published))
+            if not client.uses_host_network:  # Otherwise it cannot resolve the containers' names.
+                notes.append(_convert_address(plan, client, name, servers, published))
             if is_withheld and _belongs_to_copied_host(plan, client, name):
                 notes.append(_copy_variable(plan, client, name, value))
     plan.total.notes += [Task(note) for note in dict.fromkeys(notes) if note and note not in plan.total.notes]

@@ -13,10 +13,15 @@ from orrery.project.overridden_tests import DATABASE_VARIABLES, describe_overrid
 from plugin.local.discovery import PROJECT_FILE
 
 
-def keep_database_choice(total: Replacement) -> None:
-    """Lists these variables in `unset`, removes them from `[env]`, and adds notes."""
+def keep_database_choice(total: Replacement, *, is_for_tests: bool = False) -> None:
+    """Lists these variables in `unset`, removes them from `[env]`, and adds notes.
+
+    With `is_for_tests`, `[env]` comes from a workflow, so it is meant to override the files of the tests.
+    """
     if SERVICE in total.services:
         total.unset = [name for name in DATABASE_VARIABLES if name not in total.environment]
+    if is_for_tests:
+        return
     variables: dict[str, str] = {}
     for file in total.env_files:
         with suppress(OSError, ValueError):

@@ -14,8 +14,8 @@ from orrery.project.expansion import DOTENV, read_dotenv
 from orrery.project.templates import is_variable_name
 from runtime.toml_writer import Value
 
-SECRET_NAME = re.compile("KEY|SECRET|TOKEN|PASS|PWD|CREDENTIAL|AUTH", re.IGNORECASE)
-_PASSWORD_NAME = re.compile("PASS|PWD", re.IGNORECASE)
+SECRET_NAME = re.compile("KEY|SECRET|TOKEN|PASS|PWD|PW$|CREDENTIAL|AUTH", re.IGNORECASE)
+_PASSWORD_NAME = re.compile("PASS|PWD|PW$", re.IGNORECASE)
 _SERVER_NAME = re.compile("POSTGRES|PG|DB|DATABASE|REDIS|VALKEY|MINIO", re.IGNORECASE)
 _EMBEDDED_SECRET = re.compile(r"(?<=:)([^:/@]++)(?=@)|(?:password|pwd|secret|token|key)=([^&,;\s]++)", re.IGNORECASE)
 _USER_WITHOUT_PASSWORD = re.compile(r"//([^:@]{1,256}+)@")

@@ -13,6 +13,8 @@ from runtime.yaml_nodes import FILE_BYTES_MAX, LineError, Node
 
 _EXPRESSION = re.compile(r"\$\{\{([^{}]*+)\}\}|\$")
 _SERVICE_PORT = re.compile(r"job\.services\.[\w-]++\.ports\['?([0-9]++)'?\]")
+_ALTERNATIVE = re.compile(r"(?:&&|\|\|) ?'([^']++)'")
+"""Matches the text in `CONDITION && 'TEXT' || ''`, which makes a service optional, and in `VALUE || 'TEXT'`."""
 _FROM_OUTSIDE = re.compile(r"(?:secrets|vars)\.([A-Za-z_][A-Za-z0-9_]*+)")
 
 
@@ -114,6 +116,8 @@ def _translate(node: Node, context: Mapping[str, Node]) -> Node:
             return port[1]
         if outside := _FROM_OUTSIDE.fullmatch(expression):
             return f"${{{outside[1]}}}"
+        if alternative := _ALTERNATIVE.search(expression):
+            return alternative[1].replace("$", "$$")
         name = re.sub(r"[^A-Za-z0-9]++", "_", expression).strip("_0123456789") or "expression"
         return f"${{{name}}}"
 

@@ -83,11 +83,9 @@ def application_variables(
 
 def _loaded_variables(project: Project, services: Collection[str]) -> dict[str, str]:
     """Returns the variables of `env_file`, except those that the caller sets or that could redirect a client."""
-    loaded = {}
-    for name, value in without_redirections(project.loaded, [*services, *(project.services or ())]).items():
-        if is_variable_name(name) and name not in os.environ and name not in project.env:
-            loaded[name] = value
-    return loaded
+    harmless = without_redirections(project.loaded, [*services, *(project.services or ())])
+    overridden = {*os.environ, *project.env}
+    return {name: value for name, value in harmless.items() if is_variable_name(name) and name not in overridden}
 
 
 def project_variables(

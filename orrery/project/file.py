@@ -70,7 +70,7 @@ class Project:
     loaded: dict[str, str] = field(default_factory=dict, repr=False)
     """The variables of the files in `env_file`, which the application gets."""
     variables: dict[str, str] = field(default_factory=dict, repr=False)
-    """The variables of those files and of `.env`, and those that the file's other values read. `[env]` can read them."""
+    """The further variables that `[env]` can read: those of these files and `.env`, and those that other keys use."""
     warnings: list[str] = field(default_factory=list)
     """The messages about missing variables and files."""
 

@@ -39,6 +39,7 @@ jobs:
         options: --health-cmd "pg_isready -U shop" -e POSTGRES_DB=tests
         ports: [5433:5432]
       cache: {image: "${{ matrix.cache }}", ports: [6379/tcp]}
+      mail: {image: "${{ matrix.mail && 'axllent/mailpit' || '' }}"}
     steps:
       - run: make test
         env:
@@ -163,13 +164,13 @@ def test_a_built_server_is_replaced_unless_its_dockerfile_changes_it(capsys):
 
 def test_the_services_of_a_workflow(capsys):
     project = convert(WORKFLOW)
-    assert (project["services"], project["ports"]) == (["postgres", "redis"], {"postgres": 5433})
+    assert (project["services"], project["ports"]) == (["postgres", "redis", "mail"], {"postgres": 5433})
     assert project["settings"] == {"postgres.user": "shop", "postgres.database": "tests", "postgres.password": "a$b"}
     assert project["env"] == {
         "DATABASE_URL": "postgres://shop:a$$b@localhost:5433/tests",
         "REDIS_URL": "redis://localhost:6379/2",
     }
-    assert "1. Remove db, cache from the workflow's `services`" in capsys.readouterr().out
+    assert "1. Remove db, cache, mail from the workflow's `services`" in capsys.readouterr().out
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
