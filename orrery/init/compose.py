@@ -422,6 +422,8 @@ class _ComposeFile:
     def _words(self, node: Node) -> list[str]:
         if not isinstance(node.value, str):
             return [self._text(item, "an argument") for item in self._list(node, "a command")]
+        if "\xa0" in node.value:
+            self._project.problems.append(str(self._error(node, "a no-break space does not separate arguments")))
         try:
             return shlex.split(self._text(node, "a command"))
         except ValueError as error:

@@ -25,6 +25,8 @@ _PROGRAMS = (("docker", "compose"), ("docker-compose",))
 def load_project_files(names: Sequence[str], environment: Mapping[str, str]) -> ComposeProject:
     """Returns the project for the values of `--from`, with its Dockerfiles resolved. Raises OperatorError."""
     project = load_compose(find_files(names, environment), environment)
+    if not project.containers:
+        raise OperatorError(f"{project.paths[0]} defines no services", code=2)
     project.problems = list(dict.fromkeys(project.problems))
     project.containers = {name: resolve_build(container) for name, container in project.containers.items()}
     mark_application_images(project)

@@ -18,7 +18,7 @@ SECRET_NAME = re.compile("KEY|SECRET|TOKEN|PASS|PWD|PW$|CREDENTIAL|AUTH", re.IGN
 _PASSWORD_NAME = re.compile("PASS|PWD|PW$", re.IGNORECASE)
 _SERVER_NAME = re.compile("POSTGRES|PG|DB|DATABASE|REDIS|VALKEY|MINIO", re.IGNORECASE)
 _EMBEDDED_SECRET = re.compile(r"(?<=:)([^:/@]++)(?=@)|(?:password|pwd|secret|token|key)=([^&,;\s]++)", re.IGNORECASE)
-_USER_WITHOUT_PASSWORD = re.compile(r"//([^:@]{1,256}+)@")
+_USER_WITHOUT_PASSWORD = re.compile(r"^[\w+:.-]++//([^:@]++)@")
 
 
 def protect_secrets(plan: Plan, project: ComposeProject, environment: Mapping[str, str] | None) -> None:

@@ -72,7 +72,7 @@ def _remaining_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
         yield "Still needs `services`:" if project.is_workflow else "Still needs compose:"
     for reason, names in sorted(by_reason.items()):
         listed = ", ".join(names)
-        yield f"  {listed}: {reason}" if reason else f"  {listed}"
+        yield f"  {listed}  ({reason})" if reason else f"  {listed}"
 
 
 def _describe(part: Replacement) -> str:

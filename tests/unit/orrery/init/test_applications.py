@@ -128,7 +128,7 @@ def test_addresses_in_mounted_files_are_converted_or_reported(capsys):
 def test_the_private_database_of_a_remaining_container_stays(own, is_private, capsys):
     project = convert(f"services: {{store: {{image: postgres}}, sso: {{image: keycloak, depends_on: [store]}}, {own}}}")
     assert ("postgres" not in project["services"]) == is_private
-    assert ("store: it is used only by sso" in capsys.readouterr().out) == is_private
+    assert ("store  (it is used only by sso)" in capsys.readouterr().out) == is_private
 
 
 def test_a_release_of_the_project_is_its_application():

@@ -94,12 +94,13 @@ def test_a_later_file_redefines_a_secret(source, password):
 
 def test_mistakes_for_which_compose_rejects_a_project_are_the_first_tasks(capsys):
     write(".env", 'A=1\nPASSWORD="hunter2\nnot an assignment\n')
-    convert("services:\n  cache:\n    image: redis\n    prots: [6380:6379]\n")
-    assert capsys.readouterr().out.splitlines()[2:6] == [
+    convert("services:\n  cache:\n    image: redis\n    prots: [6380:6379]\n    command: --port\xa06380\n")
+    assert capsys.readouterr().out.splitlines()[2:7] == [
         "To do:",
         "  1. Correct .env, line 2: the value of PASSWORD has no closing quote, or has text after it",
         "  2. Correct .env, line 3: expected NAME=VALUE, or a comment that starts with #",
         "  3. Correct compose.yml, line 4: unknown key prots; did you mean ports?",
+        "  4. Correct compose.yml, line 5: a no-break space does not separate arguments",
     ]
 
 

@@ -93,6 +93,8 @@ def test_the_template_is_valid_and_is_never_overwritten(capsys):
         ("services:\n  a:\n    extends: a", "line 3: `extends` is nested"),
         ("include: [compose.yml]", "line 1: more than 64 files"),
         ("include: [other.yml]", "line 1: the file other.yml does not exist"),
+        ("# nothing", "compose.yml defines no services"),
+        ("on: push\njobs:\n  a:\n    services: [db]", "line 4: `services` must be a mapping"),
         ("kind: Pod", "line 1: this is not a compose file"),
         ("services:\n  a:\n    image: mysql", "replaces none of the containers"),
     ],
@@ -352,7 +354,7 @@ def test_the_servers_that_the_host_uses_are_replaced(capsys):
     """)
     assert project["ports"] == {"redis": 6380, "kafka": [19092, 29092]}
     kept = capsys.readouterr().out.partition("Still needs compose:")[2].partition("Note:")[0].strip()
-    assert sorted(line.split()[0] for line in kept.splitlines()) == ["application", "internal:"]
+    assert sorted(line.split()[0] for line in kept.splitlines()) == ["application", "internal"]
 
 
 @pytest.mark.parametrize("option", ['--requirepass "$$(cat /p)"', "$${P:+--requirepass $$P}", "--include /secrets"])

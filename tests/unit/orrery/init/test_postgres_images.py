@@ -154,7 +154,7 @@ def test_several_containers_share_one_server(capsys):
         "databases": ["a", {"name": "t", "owner": "a"}, {"name": "b", "owner": "b"}],
     }
     report = capsys.readouterr().out
-    assert "copy: it is a replica" in report
+    assert "copy  (it is a replica" in report
     for reason in ("share the database a with db", "share the role b with other", "does not only start the server"):
         assert reason in report
 
