@@ -60,7 +60,7 @@ def find_stack() -> Stack | None:
 
 def _read_file_names(override: Path) -> list[str]:
     # Most commands find no override, and should not wait for the import of the YAML parser.
-    from orrery.init.compose import read_file
+    from orrery.init.container import read_file
     from runtime.yaml_nodes import LineError, Node, read_document
 
     try:

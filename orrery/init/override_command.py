@@ -6,7 +6,8 @@ from pathlib import Path
 
 from orrery.container.image import build_command
 from orrery.container.stack import OVERRIDE_FILE, Stack
-from orrery.init.compose import ComposeProject, read_compose
+from orrery.init.compose_program import load_project_files
+from orrery.init.container import ComposeProject
 from orrery.init.draft import Replacement
 from orrery.init.override_file import format_override
 from orrery.init.override_plan import OverridePlan, mount_init_files, plan_override
@@ -15,11 +16,14 @@ from plugin.errors import OperatorError
 from runtime.terminal import escape_unprintable
 
 
-def write_override(files: Sequence[str], format_project: Callable[[Replacement], str], *, prints: bool) -> None:
-    """Writes or prints the override for the compose files. Raises OperatorError."""
-    if not files:
+def write_override(names: Sequence[str], format_project: Callable[[Replacement], str], *, prints: bool) -> None:
+    """Writes or prints the override for the values of `--from`. Raises OperatorError."""
+    if not names:
         raise OperatorError("--override needs the compose file, as in `--from compose.yaml`", code=2)
-    project = read_compose([Path(file) for file in files], os.environ)
+    project = load_project_files(names, os.environ)
+    if project.is_workflow:
+        raise OperatorError("--override needs a compose file, not a workflow", code=2)
+    files = [str(path) for path in project.paths]
     plan = plan_override(project)
     outcome = [escape_unprintable(line) for line in _outcome_lines(project, plan)]
     if not plan.total.services:
@@ -50,6 +54,7 @@ def write_override(files: Sequence[str], format_project: Callable[[Replacement],
 
 def _outcome_lines(project: ComposeProject, plan: OverridePlan) -> Iterator[str]:
     width = max(map(len, project.containers), default=0)
+    yield from (f"Correct {problem}" for problem in project.problems)
     if plan.replaced:
         yield "Replaced:"
     for name, part in plan.replaced.items():

@@ -13,7 +13,7 @@ from orrery.container.image import build_command, image_tag
 from orrery.container.stack import EXTENSION, OVERRIDE_FILE, SERVICE, SLOW_REPETITION, Stack, escape
 from orrery.init import postgres
 from orrery.init.applications import mentions
-from orrery.init.compose import ComposeProject, Container
+from orrery.init.container import ComposeProject, Container
 from orrery.init.draft import Replacement
 from orrery.init.override_plan import OverridePlan, host_names
 

@@ -13,7 +13,7 @@ from orrery.container.configuration import MOUNTED_PROJECT
 from orrery.container.image import POSTGRES_MAJOR_MIN
 from orrery.container.stack import SERVICE
 from orrery.init import postgres
-from orrery.init.compose import ComposeProject, Container
+from orrery.init.container import ComposeProject, Container
 from orrery.init.draft import NotReplaceable, Replacement
 from orrery.init.images import replace_container
 from orrery.init.plan import make_plan
