@@ -21,17 +21,18 @@ def write_override(files: Sequence[str], format_project: Callable[[Replacement],
         raise OperatorError("--override needs the compose file, as in `--from compose.yaml`", code=2)
     project = read_compose([Path(file) for file in files], os.environ)
     plan = plan_override(project)
-    outcome = [escape_unprintable(line) for line in _outcome_lines(project, plan)]
     if not plan.total.services:
-        raise OperatorError("\n".join(["Orrery replaces none of the containers, so no file was written.", *outcome]))
+        problem = "Orrery replaces none of the containers, so no file was written."
+        raise OperatorError("\n".join([problem, *map(escape_unprintable, _outcome_lines(project, plan))]))
     try:  # This reads the init files, so they must still have the host's paths.
         validate_resources(parse_project(format_project(plan.total)))
     except OperatorError as error:
         _, _, reason = str(error).partition(": ")
         raise OperatorError(f"one container cannot replace these services, so no file was written: {reason}") from error
-    mount_init_files(plan)
+    mount_init_files(plan, project)
     _header, _, project_text = format_project(plan.total).partition("\n")
     text = format_override(plan, project, files, project_text)
+    outcome = [escape_unprintable(line) for line in _outcome_lines(project, plan)]
     if prints:
         print(text, *(f"# {line}" for line in outcome), sep="\n")
         return

@@ -4,6 +4,7 @@ Unlike a cluster on the host, that container listens on the containers' own port
 where they are mounted.
 """
 
+import os
 import re
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
@@ -97,7 +98,7 @@ def _use_container_ports(plan: OverridePlan, project: ComposeProject) -> None:
     plan.total.ports = ports
 
 
-def mount_init_files(plan: OverridePlan) -> None:
+def mount_init_files(plan: OverridePlan, project: ComposeProject) -> None:
     """Replaces the paths of the init files with those of their mounts, relative to the project file."""
 
     def mount(source: Path) -> str:
@@ -110,6 +111,17 @@ def mount_init_files(plan: OverridePlan) -> None:
         sources = database.get("init")
         if isinstance(sources, list):
             database["init"] = [mount(Path(str(source))) for source in sources]
+    for name, part in plan.replaced.items():
+        _mount_referenced_files(plan, project.containers[name], part)
+
+
+def _mount_referenced_files(plan: OverridePlan, container: Container, part: Replacement) -> None:
+    """Mounts the files that init files refer to, such as a dump, at their original paths."""
+    for target, source in container.mounts.items():
+        notes = [note for note in part.notes if f" refers to {target}, " in note]
+        if notes and os.path.isfile(source):  # noqa: PTH113 - it never raises
+            plan.init_mounts[PurePosixPath(target)] = source
+            part.notes = [note for note in part.notes if note not in notes]
 
 
 def _configure_postgres(plan: OverridePlan, project: ComposeProject) -> None:

@@ -95,6 +95,14 @@ def test_init_files_are_mounted_relative_to_the_first_compose_file(capsys):
     assert "this machine" not in capsys.readouterr().out
 
 
+def test_a_file_that_an_init_file_reads_keeps_its_path(capsys):
+    Path("load.sh").write_text("psql -f /dump.sql")
+    volumes = "[./load.sh:/docker-entrypoint-initdb.d/load.sh, ./schema.sql:/dump.sql]"
+    services, _ = override(f"services: {{db: {{image: postgres:16, volumes: {volumes}}}}}")
+    assert services["orrery"]["volumes"][-1]["target"] == "/dump.sql"
+    assert "refers to" not in capsys.readouterr().out
+
+
 def test_the_report_starts_with_the_commands(capsys):
     override(SHOP)
     steps, _, outcome = capsys.readouterr().out.partition("Replaced:")
