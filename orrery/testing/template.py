@@ -4,6 +4,7 @@ Such a service has `operations/template.py`, with `save_template(directory, vari
 each of its nodes. A reset gives a node what the function has put there, and does not create its resources again.
 """
 
+import shutil
 from collections.abc import Collection
 from pathlib import Path
 
@@ -15,7 +16,8 @@ from plugin.local.state import ClusterDirectory, ClusterState
 
 
 def save_templates(directory: ClusterDirectory, state: ClusterState) -> None:
-    """Saves the data of a running cluster whose resources exist. Raises OperatorError."""
+    """Saves the data of a running cluster whose resources exist, in place of any earlier copy. Raises OperatorError."""
+    shutil.rmtree(_path(directory), ignore_errors=True)  # `mirror` would take its files for current ones.
     for service in services_with_module("operations.template"):
         nodes = [name for name, node in state.nodes.items() if node.service == service]
         if nodes:

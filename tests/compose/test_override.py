@@ -185,7 +185,7 @@ def test_explore_finds_a_bug_and_keeps_the_development_data(project):
     (finding,) = [each for each in report["findings"] if "INCRBY" in each["rule"]]
     assert finding["test"] == "test_app.py::test_credit"
     assert finding["replay"].startswith("orrery explore --container app ")
-    assert not report["failing_tests"]
+    assert report["complete"], report  # Otherwise, test_container has failed, in the suite or after a reset.
     assert "test_credit" in (project.directory / "reports/explore.xml").read_text()
     assert project.redis(b"GET development") == b"$1\r\n1\r\n"
     assert run("docker", "volume", "ls", "--quiet") == volumes
