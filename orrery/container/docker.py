@@ -14,9 +14,10 @@ def docker_program() -> str:
     return program
 
 
-def run_docker(*arguments: str) -> None:
+def run_docker(*arguments: str, in_new_session: bool = False) -> None:
     """Runs a command whose output goes to the user."""
-    done = subprocess.run([docker_program(), *arguments], stdin=subprocess.DEVNULL, check=False)
+    command = [docker_program(), *arguments]
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, start_new_session=in_new_session, check=False)
     if done.returncode:
         raise OperatorError(f"`docker {arguments[0]}` exited with code {done.returncode}", code=2)
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from orrery.container.docker import docker_program, read_docker, run_docker
 from orrery.container.exploration_project import Definition, add_explorer, isolate_project
-from orrery.container.stack import OVERRIDE_FILE, SERVICE, find_stack
+from orrery.container.stack import OVERRIDE_FILE, SERVICE, Stack, find_override, read_stack
 from plugin.errors import OperatorError
 
 POLL_S = 0.1
@@ -32,7 +32,12 @@ def explore_in_container(application: str, arguments: Sequence[str], options: Ma
     `options` are the parsed arguments. Raises OperatorError.
     """
     _check_options(options)
-    development = _read_development_project(application)
+    override = find_override()
+    if override is None:
+        advice = "`orrery init --from compose.yaml --override` writes it"
+        raise OperatorError(f"--container needs {OVERRIDE_FILE}; {advice}", code=2)
+    stack = read_stack(override)
+    development = _read_development_project(stack, application)
     name = f"{development['name']}-explore-{secrets.token_hex(3)}"
     project = isolate_project(development, name, application)
     with ExitStack() as cleanup:
@@ -40,12 +45,15 @@ def explore_in_container(application: str, arguments: Sequence[str], options: Ma
             if signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, signal.default_int_handler)
         # The file has the project's passwords, so only this user can enter its directory.
-        file = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="orrery-")), "compose.json")
-        compose = ("compose", "--progress=quiet", f"--project-name={name}", f"--file={file}")
+        directory = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="orrery-"))
+        file = Path(directory, "compose.json")
+        compose = ["compose", "--progress=quiet", f"--project-name={name}", f"--file={file}"]
+        compose.append(f"--project-directory={Path(stack.files[0]).parent}")  # Secrets can come from its `.env`.
         file.write_text(json.dumps(project))
         cleanup.callback(_remove_project, compose)
         print(f"Starting the compose project {name}.", file=sys.stderr, flush=True)
-        add_explorer(project, application, arguments, _find_working_dir(compose, application))
+        working_dir = _find_working_dir(compose, application)
+        add_explorer(project, application, arguments, working_dir)
         file.write_text(json.dumps(project))
         run_docker(*compose, "create")
         return _run(compose, application, cleanup)
@@ -62,12 +70,8 @@ def _check_options(options: Mapping[str, Any]) -> None:
             raise OperatorError(f"with --container, --{name} must be a relative path inside this directory", code=2)
 
 
-def _read_development_project(application: str) -> Definition:
+def _read_development_project(stack: Stack, application: str) -> Definition:
     """Returns the merged definitions of the application, the services that it depends on, and Orrery."""
-    stack = find_stack()
-    if stack is None:
-        advice = "`orrery init --from compose.yaml --override` writes it"
-        raise OperatorError(f"--container needs {OVERRIDE_FILE}; {advice}", code=2)
     project: Definition = json.loads(read_docker(*stack.compose, "config", "--format=json", application, SERVICE))
     services = project["services"]
     if application == SERVICE or services[application].get("network_mode") == f"service:{SERVICE}":
@@ -76,11 +80,11 @@ def _read_development_project(application: str) -> Definition:
 
 
 def _find_working_dir(compose: Sequence[str], application: str) -> str:
-    """Returns the application's working directory, or another path if that is `/`, at which nothing can be mounted."""
+    """Returns the application's working directory, or an empty string if it has none."""
     run_docker(*compose, "create", application)  # It builds or pulls the image, which may name the directory.
     directory = read_docker("inspect", "--format={{.Config.WorkingDir}}", _container_id(compose, application))
     run_docker(*compose, "down", "--volumes")
-    return directory.strip().rstrip("/") or "/project"
+    return directory.strip()
 
 
 def _container_id(compose: Sequence[str], service: str) -> str:
@@ -101,29 +105,36 @@ def _run(compose: Sequence[str], application: str, cleanup: ExitStack) -> int:
     explorer = start("start", "--attach", explorer_id, output=None)
     try:
         # `up` returns when the application's container has started, and `wait` when that has exited.
-        is_started = _wait_for_either(explorer, start(*compose, "up", "--detach", "--no-recreate", output=None)) == 0
-        if is_started:
-            _wait_for_either(explorer, start("wait", _container_id(compose, application), output=subprocess.DEVNULL))
+        up = start(*compose, "up", "--detach", "--no-recreate", output=None)
+        _wait_for_either(explorer, up)
+        if up.returncode == 0:
+            wait = start("wait", _container_id(compose, application), output=subprocess.DEVNULL)
+            _wait_for_either(explorer, wait)
         # The end of the explorer also ends the application's container, because it owns the PID namespace.
-        if read_docker("inspect", "--format={{.State.Running}}", explorer_id).strip() == "true":
+        if _is_running(explorer_id):
             with suppress(subprocess.TimeoutExpired):
                 return explorer.wait(EXIT_S_MAX)
             logs = read_docker(*compose, "logs", "--no-color", f"--tail={LOG_LINES}")
             raise OperatorError(f"{application} or a service that it depends on has stopped:\n{logs.rstrip()}", code=2)
     except KeyboardInterrupt:
-        with suppress(OperatorError):  # It may have exited.
+        if not _is_running(explorer_id):
+            raise
+        with suppress(OperatorError):  # It may have just exited.
             read_docker("kill", "--signal=INT", explorer_id)  # The explorer reports its findings so far.
     return explorer.wait()
 
 
-def _wait_for_either(explorer: subprocess.Popen[bytes], other: subprocess.Popen[bytes]) -> int | None:
-    """Returns the exit code of `other`, or None if the explorer exits first."""
+def _is_running(container_id: str) -> bool:
+    return read_docker("inspect", "--format={{.State.Running}}", container_id).strip() == "true"
+
+
+def _wait_for_either(explorer: subprocess.Popen[bytes], other: subprocess.Popen[bytes]) -> None:
     while explorer.poll() is None and other.poll() is None:
         time.sleep(POLL_S)
-    return other.returncode
 
 
 def _remove_project(compose: Sequence[str]) -> None:
     for number in _STOP_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
-    run_docker(*compose, "down", "--volumes", "--timeout=0")
+    # Compose handles signals even if they are ignored here, so a repeated Ctrl-C must not reach it.
+    run_docker(*compose, "down", "--volumes", "--timeout=0", in_new_session=True)

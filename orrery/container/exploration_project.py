@@ -1,16 +1,18 @@
 """Derives the compose project of an exploration from the development project, with which it must share no data.
 
-The input is the output of `docker compose config`, in which all files are merged and all paths are absolute.
+The input is the output of `docker compose config`, in which all files are merged, all paths are absolute, and dollar
+signs are escaped.
 """
 
+import os
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from copy import deepcopy
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any, TypeAlias
 
 from orrery.container.application import IDLE_COMMAND, INSIDE_VARIABLE, READY_FILE, SHARED_DIR
-from orrery.container.stack import SERVICE, SLOW_REPETITION, escape
+from orrery.container.stack import SERVICE, SLOW_REPETITION, escape, unescape
 from plugin.errors import OperatorError
 
 Definition: TypeAlias = dict[str, Any]
@@ -19,6 +21,7 @@ _SHARED_VOLUME = "orrery-explore"
 _PLUGIN_VOLUME = "orrery-plugins"
 _PLUGIN_DIR = "/opt/orrery/app/orrery/explore"
 """The image's directory with the plugins of the test runners. Docker copies it into the new volume."""
+_FALLBACK_WORKING_DIR = "/project"
 _DATA_PATH = re.compile(r"/var/lib/|/var/opt/|/bitnami/|/data/|.*/data/$")
 """Matches the directories in which servers' images keep their data."""
 _EXCLUSIVE_KEYS = ("ports", "container_name", "links", "external_links", "mac_address", "restart", "profiles", "labels")
@@ -32,18 +35,33 @@ def isolate_project(development: Definition, name: str, application: str) -> Def
     # Without `name` and `external`, compose creates them for this project, and `down` deletes no others.
     project["volumes"] = {volume: {} for volume in development.get("volumes", ())}
     project["networks"] = {network: {} for network in development.get("networks", ())}
-    for service_name, service in project["services"].items():
+    services = project["services"]
+    writable = _writable_sources(services[application])
+    for service_name, service in services.items():
         _reject_shared_resources(service_name, service)
         for key in _EXCLUSIVE_KEYS:
             service.pop(key, None)
+        other_names = _other_names(development, service_name)
         for network, options in service.get("networks", {}).items():
-            service["networks"][network] = {"aliases": (options or {}).get("aliases", [])}
-        is_built = "build" in service
-        if is_built:  # The development project has already built this image.
+            aliases = options.get("aliases", []) if options else []
+            service["networks"][network] = {"aliases": [*aliases, *other_names]}
+        if "build" in service:  # The development project has already built this image.
             service.setdefault("image", f"{development['name']}-{service_name}")
-        if service_name != application:
-            service["volumes"] = [_protect_mount(mount, is_built=is_built) for mount in service.get("volumes", ())]
+        service["volumes"] = [_protect_mount(mount, writable) for mount in service.get("volumes", ())]
     return project
+
+
+def _other_names(development: Definition, name: str) -> list[str]:
+    """Returns the host names that a service has through `container_name` and through the `links` of the others."""
+    names = []
+    if container_name := development["services"][name].get("container_name"):
+        names.append(container_name)
+    for client in development["services"].values():
+        for link in client.get("links", ()):
+            target, _, alias = link.partition(":")
+            if target == name and alias:
+                names.append(alias)
+    return names
 
 
 def _reject_shared_resources(name: str, service: Definition) -> None:
@@ -54,23 +72,40 @@ def _reject_shared_resources(name: str, service: Definition) -> None:
         raise OperatorError(f"{problem}, so an exploration could change development data", code=2)
 
 
-def _protect_mount(mount: Definition, *, is_built: bool) -> Definition:
-    """Replaces a server's data directory on the host with an empty volume.
+def _is_writable_bind(mount: Definition) -> bool:
+    return mount["type"] == "bind" and not mount.get("read_only")
 
-    Another bind mount becomes read-only, unless the container is built from the project, and so runs its own code.
-    """
-    if mount["type"] != "bind" or mount.get("read_only"):
+
+def _is_data(mount: Definition) -> bool:
+    """Returns whether a bind mount has data. A directory that contains the working directory has the source code."""
+    target = mount["target"].rstrip("/") + "/"
+    has_source_code = Path.cwd().is_relative_to(os.path.realpath(unescape(mount["source"])))
+    return _DATA_PATH.match(target) is not None and not has_source_code
+
+
+def _writable_sources(application: Definition) -> set[str]:
+    """Returns the paths of the host that stay writable, because tests write caches and reports next to their source."""
+    mounts = filter(_is_writable_bind, application.get("volumes", ()))
+    return {mount["source"] for mount in mounts if not _is_data(mount)}
+
+
+def _protect_mount(mount: Definition, writable: Collection[str]) -> Definition:
+    """Replaces a data directory of the host with an empty volume, and makes other bind mounts read-only."""
+    if not _is_writable_bind(mount) or mount["source"] in writable:
         return mount
-    if _DATA_PATH.match(f"{mount['target'].rstrip('/')}/") and not Path(mount["source"]).is_file():
+    if _is_data(mount) and not Path(unescape(mount["source"])).is_file():
         return {"type": "volume", "target": mount["target"]}
-    return mount if is_built else mount | {"read_only": True}
+    return mount | {"read_only": True}
 
 
 def add_explorer(project: Definition, application: str, arguments: Sequence[str], working_dir: str) -> None:
     """Makes Orrery's container run `orrery` with `arguments`, and the application's container wait for its commands.
 
-    The host's working directory is mounted at `working_dir`, which is that of the application.
+    The host's working directory is mounted at `working_dir`, which is that of the application, so that the paths in
+    tracebacks lead to the source files.
     """
+    if PurePosixPath(_PLUGIN_DIR).is_relative_to(working_dir or "/"):  # The mount would hide Orrery.
+        working_dir = _FALLBACK_WORKING_DIR
     project["volumes"] |= {_SHARED_VOLUME: {}, _PLUGIN_VOLUME: {}}
     shared_mounts = [
         {"type": "volume", "source": _SHARED_VOLUME, "target": str(SHARED_DIR)},

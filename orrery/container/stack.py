@@ -42,20 +42,33 @@ def escape(text: str) -> str:
     return text.replace("$", "$$")
 
 
-def find_stack() -> Stack | None:
-    """Returns the project whose override is in the working directory or a parent. Raises OperatorError.
+def unescape(text: str) -> str:
+    """Returns the value of a text from `escape`."""
+    return text.replace("$$", "$")
+
+
+def find_override() -> Path | None:
+    """Returns the override in the working directory or a parent.
 
     The search ends at the root of the repository, and ignores the files of other users.
     """
-    start = Path(os.path.realpath(os.curdir))
+    try:
+        start = Path.cwd()
+    except FileNotFoundError:  # The working directory has been deleted.
+        return None
     for directory in (start, *start.parents):
         override = directory / OVERRIDE_FILE
         if os.path.isfile(override) and (directory == start or override.stat().st_uid == os.geteuid()):  # noqa: PTH113
-            paths = [*(directory / name for name in _read_file_names(override)), override]
-            return Stack([os.path.relpath(path) for path in paths])
+            return override
         if os.path.lexists(directory / ".git"):
             break
     return None
+
+
+def read_stack(override: Path) -> Stack:
+    """Returns the project to which an override belongs. Raises OperatorError."""
+    paths = [override.parent / name for name in _read_file_names(override)]
+    return Stack([os.path.relpath(path) for path in (*paths, override)])
 
 
 def _read_file_names(override: Path) -> list[str]:
@@ -71,7 +84,7 @@ def _read_file_names(override: Path) -> list[str]:
         fields = node.value if isinstance(node.value, dict) else {}
         node = fields.get(key, Node(node.line, None))
     entries = node.value if isinstance(node.value, list) else []
-    names = [entry.value.replace("$$", "$") for entry in entries if isinstance(entry.value, str)]
+    names = [unescape(entry.value) for entry in entries if isinstance(entry.value, str)]
     if not names or len(names) != len(entries):
         raise OperatorError(f"{override}, line {node.line}: {EXTENSION}.files must list the compose files", code=2)
     return names
@@ -84,12 +97,13 @@ def forward_to_stack(arguments: Sequence[str], data_dir: str) -> None:
     """
     if isinstance(data_dir, NamedDirectory) or os.environ.get("ORRERY_DATA_DIR"):
         return
+    override = find_override()
+    if override is None:
+        return
     state = ClusterDirectory(data_dir).load()
     if state is not None and any(is_alive(node.pid, node.start) for node in state.nodes.values()):
         return
-    stack = find_stack()
-    if stack is None:
-        return
+    stack = read_stack(override)
     container = read_docker(*stack.compose, "ps", "--quiet", SERVICE).strip()
     if not container:
         raise OperatorError(f"the compose project is not running; start it with `{stack.up_command}`")

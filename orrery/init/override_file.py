@@ -22,6 +22,8 @@ DATA_VOLUME = "orrery-data"
 PROJECT_CONFIG = "orrery-project"
 _DATA_DIR = "/var/lib/orrery"
 _LOOPBACK = "127.0.0.1"
+_PLAIN_TEXT = re.compile(r"[A-Za-z/][\w./-]*")
+"""Matches the texts that need no quotes. Unlike PyYAML, compose reads `1e3` and `0o7` as numbers."""
 
 
 class _WholeService(dict[str, Any]):
@@ -33,7 +35,7 @@ class _Dumper(yaml.SafeDumper):
         style = None
         if "\n" in text:
             style = "|"
-        elif ":" in text:  # Parsers disagree about a plain scalar with a colon in a flow collection.
+        elif not _PLAIN_TEXT.fullmatch(text):
             style = '"'
         return self.represent_scalar("tag:yaml.org,2002:str", text, style=style)
 

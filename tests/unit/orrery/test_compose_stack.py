@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from orrery.container.exploration_project import add_explorer, isolate_project
-from orrery.container.stack import find_stack
+from orrery.container.stack import find_override, read_stack
 from orrery.main import main
 from plugin.errors import OperatorError
 
@@ -44,16 +44,16 @@ def test_the_override_is_found_from_a_subdirectory_of_the_repository(monkeypatch
     Path("compose.orrery.yml").write_text(OVERRIDE)
     Path("src/other/.git").mkdir(parents=True)
     monkeypatch.chdir("src")
-    assert find_stack().files == ["../docker/compose.yaml", "../compose.orrery.yml"]
+    assert read_stack(find_override()).files == ["../docker/compose.yaml", "../compose.orrery.yml"]
     monkeypatch.chdir("other")
-    assert find_stack() is None
+    assert find_override() is None
 
 
 @pytest.mark.parametrize("text", ["services: {}", "x-orrery: {files: [[a]]}", "x-orrery: [", "- a"])
 def test_an_override_without_its_files_is_an_error(text):
     Path("compose.orrery.yml").write_text(text)
     with pytest.raises(OperatorError, match=r"compose\.orrery\.yml, line \d"):
-        find_stack()
+        read_stack(find_override())
 
 
 def test_requests_uses_the_project_unless_a_cluster_is_named(monkeypatch, capsys):
@@ -84,10 +84,38 @@ def test_an_exploration_shares_no_volume_network_or_port():
             {"type": "volume", "target": "/var/lib/mysql"},
             bind("/shop/log", "/var/log/mysql") | {"read_only": True},
         ],
-        "networks": {"back": {"aliases": []}},
+        "networks": {"back": {"aliases": ["mysql"]}},
     }
     assert project["services"]["app"]["image"] == "shop-app"
     assert project["services"]["app"]["volumes"] == [bind("/shop", "/app")]
+
+
+def test_only_the_applications_source_code_stays_writable():
+    project = development()
+    source = bind(str(Path.cwd()), "/data")
+    Path("shop.db").touch()
+    database = bind(str(Path("shop.db").absolute()), "/var/lib/shop.db")
+    storage = bind("/shop/storage", "/qdrant/storage")
+    project["services"]["app"]["volumes"] = [source, database, bind("/shop/data", "/app/data")]
+    project["services"]["built"] = {"build": {}, "volumes": [source, storage]}
+    services = isolate_project(project, "shop-explore", "app")["services"]
+    empty = {"type": "volume", "target": "/app/data"}
+    assert services["app"]["volumes"] == [source, database | {"read_only": True}, empty]
+    assert services["built"]["volumes"] == [source, storage | {"read_only": True}]
+
+
+def test_a_remaining_service_keeps_its_host_names():
+    project = development()
+    project["services"]["app"]["links"] = ["mysql", "mysql:legacy"]
+    mysql = isolate_project(project, "shop-explore", "app")["services"]["mysql"]
+    assert mysql["networks"]["back"]["aliases"] == ["mysql", "legacy"]
+
+
+@pytest.mark.parametrize(("directory", "expected"), [("", "/project"), ("/opt", "/project"), ("/opt/a", "/opt/a")])
+def test_the_explorers_working_directory_does_not_hide_orrery(directory, expected):
+    project = isolate_project(development(), "shop-explore", "app")
+    add_explorer(project, "app", [], directory)
+    assert project["services"]["orrery"]["working_dir"] == expected
 
 
 def test_an_exploration_rejects_the_hosts_network():

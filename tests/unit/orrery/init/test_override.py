@@ -85,6 +85,11 @@ def test_passwords_are_referenced_or_escaped(capsys):
     assert "is now in the project file" not in capsys.readouterr().out
 
 
+def test_a_password_that_looks_like_a_number_is_quoted():
+    override("services: {db: {image: 'postgres:16', environment: {POSTGRES_PASSWORD: '1e3'}}}")
+    assert 'PGPASSWORD: "1e3"' in Path("compose.orrery.yml").read_text()
+
+
 def test_init_files_are_mounted_relative_to_the_first_compose_file(capsys):
     Path("docker").mkdir()
     text = "services: {db: {image: postgres:16, volumes: [../schema.sql:/docker-entrypoint-initdb.d/schema.sql]}}"
