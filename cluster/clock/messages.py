@@ -4,7 +4,7 @@ import re
 
 import msgspec
 
-from runtime.durations import parse_duration
+from runtime.durations import format_duration, parse_duration
 
 CLOCK_PATH = "/faults/clock"
 """The path is below that of the fault API, whose URL and token clients already have."""
@@ -58,3 +58,11 @@ def _parse_text_s(text: str) -> float:
         return days * DAY_S + parse_duration(rest) / 1e9
     except ValueError:
         raise ValueError(f"{text!r} is not a duration, such as 90s, 15m, 1h30m or 7d") from None
+
+
+def format_offset(offset_s: float) -> str:
+    """Formats seconds as `parse_advance_s` reads them, such as `1d15m0s`."""
+    days, rest_ms = divmod(round(offset_s * 1000), DAY_S * 1000)
+    if not days:
+        return format_duration(rest_ms)
+    return f"{days}d{format_duration(rest_ms)}" if rest_ms else f"{days}d"

@@ -5,12 +5,11 @@ from datetime import UTC, datetime
 
 import msgspec
 
-from cluster.clock.messages import DAY_S
+from cluster.clock.messages import format_offset
 from orrery.cli.commands import confirm
 from orrery.clock import client
 from plugin.arguments import add_data_dir
 from plugin.local.state import ClusterDirectory
-from runtime.durations import format_duration
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
@@ -45,12 +44,5 @@ def run(action: str, data_dir: str, as_json: bool, duration: str = "", yes: bool
         print(msgspec.json.encode(reading).decode())
         return 0
     now = datetime.fromtimestamp(reading.now, UTC)
-    print(f"The cluster's time is {now:%Y-%m-%d %H:%M:%S} UTC, {_format_offset(reading.offset_s)} ahead of real time.")
+    print(f"The cluster's time is {now:%Y-%m-%d %H:%M:%S} UTC, {format_offset(reading.offset_s)} ahead of real time.")
     return 0
-
-
-def _format_offset(offset_s: float) -> str:
-    days, rest_ms = divmod(round(offset_s * 1000), DAY_S * 1000)
-    if not days:
-        return format_duration(rest_ms)
-    return f"{days}d{format_duration(rest_ms)}" if rest_ms else f"{days}d"

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 
 import msgspec
 
+from cluster.clock.messages import format_offset
 from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import Node
 from cluster.pipeline.faults.messages import RULES_NOTICE
@@ -60,6 +61,7 @@ class ProcessInfo(msgspec.Struct, frozen=True):
     missing_replicas: list[str] = []
     placement: PlacementStatus | None = None
     placement_table: TableCopy | None = None
+    clock_offset_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,6 +108,7 @@ class StatusReport:
 
     rows: list[StatusRow]
     registry: RegistryHealth
+    clock_offset_s: float = 0.0
 
     @property
     def nodes_with_fault_rules(self) -> list[str]:
@@ -123,7 +126,8 @@ def collect_status(directory: ClusterDirectory, state: ClusterState) -> StatusRe
     with ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX) as pool:
         pending_health = pool.submit(fetch_registry_health, nodes, responsive)
         reports = list(pool.map(lambda node: _status_row(directory, state, node), nodes))
-        return with_health_and_quorum(with_placement(reports), pending_health.result())
+        report = with_health_and_quorum(with_placement(reports), pending_health.result())
+    return replace(report, clock_offset_s=max((info.clock_offset_s for _, info in reports), default=0.0))
 
 
 def with_placement(reports: Sequence[tuple[StatusRow, ProcessInfo]]) -> list[StatusRow]:
@@ -293,6 +297,8 @@ def _list_problems(report: StatusReport, placements: dict[str, PlacementStatus])
         problems += [f"{row.node}: {notice}" for notice in row.notices if notice != RULES_NOTICE]
     if nodes := report.nodes_with_fault_rules:
         problems.append(f"Fault rules are active on {', '.join(nodes)}; `orrery fault clear` removes them.")
+    if report.clock_offset_s:
+        problems.append(f"The cluster's clock is {format_offset(report.clock_offset_s)} ahead of real time.")
     majorities = {row.service: row.majority for row in rows if row.state != "stopped"}
     problems += [_no_majority_message(service, rows) for service, majority in majorities.items() if majority is False]
     degraded = {row.service: row for row in rows if row.missing_replicas}

@@ -22,6 +22,8 @@ def test_the_command_the_fixture_and_the_api_move_one_clock(capsys):
         apis = Apis(cluster.env)
         assert main(["clock", "advance", "1d15m", "--data-dir", cluster.data_dir]) == 0
         assert "1d15m0s ahead" in capsys.readouterr().out
+        assert main(["status", "--data-dir", cluster.data_dir]) == 0
+        assert "clock is 1d15m0s ahead" in capsys.readouterr().out
         cluster.advance_clock(timedelta(seconds=60))
         assert apis.clock({"advance": "30s"}).status == 200
         assert apis.clock({"advance": 10}).json()["offset_s"] == 87_400
