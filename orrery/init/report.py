@@ -1,0 +1,87 @@
+"""Formats the report of `orrery init`: first what the user must do, then the outcome for each container."""
+
+import os
+import shlex
+from collections.abc import Iterator
+
+from orrery.init.container import ComposeProject
+from orrery.init.draft import Plan, Replacement, Task, list_names
+
+
+def report_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
+    """Yields the lines of the report."""
+    tasks = list(dict.fromkeys(_tasks(project, plan)))
+    if tasks:
+        yield "To do:"
+    yield from (f"  {number}. {task}" for number, task in enumerate(tasks, 1))
+    if plan.replaced:
+        yield "Replaced:"
+    width = max(map(len, plan.replaced), default=0)
+    for name, part in plan.replaced.items():
+        yield f"  {name:<{width}}  {_describe(part)}"
+        yield from (f"  {'':<{width}}  note: {note}" for note in part.notes if not isinstance(note, Task))
+    yield from _remaining_lines(project, plan)
+    yield from (f"Note: {note}" for note in plan.total.notes if not isinstance(note, Task))
+    if len(project.paths) > 1:
+        yield f"Note: these files were read: {', '.join(map(str, project.paths))}"
+
+
+def _tasks(project: ComposeProject, plan: Plan) -> Iterator[str]:
+    yield from (f"Correct {problem}" for problem in project.problems)
+    if not plan.total.services:
+        return
+    if project.is_workflow:
+        replaced = list_names(list(plan.replaced))
+        yield f"Remove {replaced} from the workflow's `services`, and run the tests with `orrery run -- COMMAND`"
+    else:
+        yield from _container_tasks(project, plan)
+    for name, part in plan.replaced.items():
+        yield from (f"{name}: {note}" for note in part.notes if isinstance(note, Task))
+    yield from (note for note in plan.total.notes if isinstance(note, Task))
+
+
+def _container_tasks(project: ComposeProject, plan: Plan) -> Iterator[str]:
+    published = [name for name, part in plan.replaced.items() if any(part.ports.values())]
+    if published:
+        yield f"Free the ports: {_compose_command(project, 'stop', *published)}"
+    clients = [project.containers[name] for name in plan.clients]
+    applications = [client.name for client in clients if client.is_application]
+    others = [client.name for client in clients if not client.is_application and project.is_active(client)]
+    if applications:
+        on_host = f"Run {list_names(applications)} on this machine with `orrery run -- COMMAND`"
+        yield f"{on_host}, or use `orrery init --override` to stay in compose"
+    if others:
+        servers = list(dict.fromkeys(server for name in others for server in plan.clients[name]))
+        remedy = "Use `orrery init --override` instead"
+        yield f"{remedy} if {list_names(others)} must reach {list_names(servers)}: containers cannot reach this cluster"
+
+
+def _compose_command(project: ComposeProject, *arguments: str) -> str:
+    files = [word for path in project.paths for word in ("-f", os.fspath(path))]
+    return shlex.join(["docker", "compose", *files, *arguments])
+
+
+def _remaining_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
+    """Yields the containers that stay, grouped by their reason."""
+    by_reason: dict[str, list[str]] = {}
+    for name, reason in plan.kept.items():
+        runs_on_host = name in plan.clients and project.containers[name].is_application
+        if not runs_on_host:
+            by_reason.setdefault(reason, []).append(name)
+    if by_reason:
+        yield "Still needs `services`:" if project.is_workflow else "Still needs compose:"
+    for reason, names in sorted(by_reason.items()):
+        listed = ", ".join(names)
+        yield f"  {listed}  ({reason})" if reason else f"  {listed}"
+
+
+def _describe(part: Replacement) -> str:
+    ports = ", ".join(str(number) for numbers in part.ports.values() for number in numbers)
+    phrases = []
+    if part.services:
+        services = ", ".join(part.services)
+        phrases.append(f"{services} on {ports}" if ports else services)
+    phrases += [f"{noun} {', '.join(names)}" for noun, names in part.resources.items() if names]
+    if part.init:
+        phrases.append("init scripts")
+    return "; ".join(phrases) or "not needed"
