@@ -5,6 +5,7 @@ The services' specs declare the ports.
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Literal
 
 from cluster.deployment.catalog import SERVICES
@@ -47,7 +48,11 @@ def parse_ports(value: str | Mapping[str, object]) -> PortChoice:
         return "auto"
     if value == "standard":
         return {}
-    table = _split_pairs(value) if isinstance(value, str) else value
+    return parse_port_table(_split_pairs(value) if isinstance(value, str) else value)
+
+
+def parse_port_table(table: Mapping[str, object]) -> dict[str, list[int]]:
+    """Returns the numbers of each port name in a table. Raises ValueError."""
     ports = {name: _parse_numbers(name, numbers) for name, numbers in table.items()}
     owners: dict[int, str] = {}
     for name, numbers in ports.items():
@@ -140,14 +145,30 @@ def _listen_hosts(state: ClusterState) -> list[str]:
     return [state.host]
 
 
+def container_ports(state: ClusterState, service: str, table: dict[str, list[int]]) -> list[StandardPort]:
+    """Returns those ports of an entry of `[hosts]` that belong to a service."""
+    ports = standard_ports(replace(state, ports=table), service)
+    return [port for port in ports if port.name in table]
+
+
+def _listeners(state: ClusterState, service: str, hosts: Sequence[str]) -> Iterator[tuple[str, StandardPort]]:
+    """Yields a service's standard ports on each of `hosts`, and its container ports on their addresses."""
+    for port in standard_ports(state, service):
+        for host in hosts:
+            yield host, port
+    for address, table in state.container_ports.items():
+        for port in container_ports(state, service, table):
+            yield address, port
+
+
 def standard_port_pairs(state: ClusterState, node: Node) -> list[str]:
-    """Returns the entries of the `shared_ports` setting with which a node serves its standard ports."""
+    """Returns the entries of the `shared_ports` setting with which a node serves its standard and container ports."""
     pairs = []
-    for port in standard_ports(state, node.service.name):
+    hosts = [] if state.ports is None else _listen_hosts(state)
+    for host, port in _listeners(state, node.service.name, hosts):
         node_port = node.ports[node.service.port_of_endpoint(port.endpoint)]
-        for host in _listen_hosts(state):
-            address = port.number if host == state.host else join_address(host, port.number)
-            pairs.append(f"{node_port}={address}")
+        address = port.number if host == state.host else join_address(host, port.number)
+        pairs.append(f"{node_port}={address}")
     return pairs
 
 
@@ -199,13 +220,14 @@ def former_aws_port_holders(directory: ClusterDirectory, state: ClusterState) ->
 
 
 def require_standard_ports_held(directory: ClusterDirectory, state: ClusterState) -> None:
-    """Raises OperatorError unless the ready cluster has all its standard ports.
+    """Raises OperatorError unless the ready cluster has all its standard and container ports.
 
     Another cluster that starts at the same time can take a port after the check for conflicts.
     """
     deadline_s = time.monotonic() + BIND_S_MAX
-    for port in _all_standard_ports(state):
-        while not is_port_held_by_cluster(directory, state, port.number):
+    listeners = [listener for service in state.services for listener in _listeners(state, service, [""])]
+    for host, port in listeners:
+        while not is_port_held_by_cluster(directory, state, port.number, host):
             if time.monotonic() > deadline_s:
                 raise OperatorError(f"another program took the {port.name} port {port.number} during the start")
             time.sleep(BIND_POLL_S)

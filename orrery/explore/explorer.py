@@ -20,6 +20,7 @@ from orrery.explore.reruns import run_baseline
 from orrery.explore.results import Exploration
 from orrery.explore.settings import Settings
 from orrery.explore.survey import Survey
+from orrery.project.private_hosts import acquire_hosts_privilege
 from plugin.errors import OperatorError
 from runtime.terminal import format_elapsed
 
@@ -44,6 +45,7 @@ class Explorer:
         self._agenda = Agenda(self._exploration, settings)
         self._progress = Progress()
         self._changed = threading.Condition()
+        acquire_hosts_privilege()
         self._networks = PrivateNetworks(settings)
         self._host_tasks: list[BaselineTask | TrialTask] = []
         """The tasks that other jobs have left to the first one, because their tests fail in a private network."""
@@ -135,6 +137,9 @@ class Explorer:
                 self.stop(first_line or type(error).__name__)
 
     def _survey(self, job: Job) -> None:
+        with self._changed:
+            for line in job.cluster.hosts_warning.splitlines():
+                self._progress.line(line)
         has_fixed_port_base = self._settings.cluster_options.get("port_base") not in (None, "auto")
         extra_jobs_max = self._settings.jobs - 1
         has_fixed_ports = job.cluster.has_standard_ports or has_fixed_port_base

@@ -69,6 +69,10 @@ class JobCluster:
         return self._controller.data_dir
 
     @property
+    def hosts_warning(self) -> str:
+        return self._controller.hosts_warning
+
+    @property
     def has_standard_ports(self) -> bool:
         return ClusterDirectory(self.data_dir).require_state().ports is not None
 

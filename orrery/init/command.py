@@ -8,6 +8,7 @@ from pathlib import Path
 from orrery.init.compose import ComposeProject, read_compose
 from orrery.init.database_choice import keep_database_choice
 from orrery.init.draft import Replacement, to_template
+from orrery.init.hosts import add_host_names
 from orrery.init.plan import Plan, make_plan
 from orrery.project.file import parse_project, validate_resources
 from plugin.errors import OperatorError
@@ -56,6 +57,7 @@ def run(compose_files: list[str], prints: bool) -> int:
         project = read_compose([Path(file) for file in compose_files], os.environ)
         plan = make_plan(project)
         keep_database_choice(plan.total)
+        add_host_names(plan, project)
         report = "\n".join(map(escape_unprintable, _report_lines(project, plan)))
         if not plan.total.services:
             raise OperatorError(f"Orrery replaces none of the containers, so no file was written.\n{report}")
@@ -103,6 +105,7 @@ def format_project(total: Replacement) -> str:
     create["init"] = [os.path.relpath(path) for path in total.init]
     tables: Mapping[str, Mapping[str, object]] = {
         "create": {key: value for key, value in create.items() if value},
+        "hosts": total.hosts,
         "env": {name: to_template(value) for name, value in total.environment.items()},
         "settings": total.settings,
     }

@@ -23,6 +23,8 @@ class Replacement:
     """The published ports, by the names that `--ports` uses."""
     container_ports: dict[str, int] = field(default_factory=dict)
     """The ports on which other containers reach it, by the same names."""
+    hosts: dict[str, dict[str, int]] = field(default_factory=dict)
+    """The `container_ports` of each host name. Only the whole project has them."""
     cluster: str = ""
     """A value that is equal for the containers of one replicated cluster, and otherwise empty."""
     domains: list[str] = field(default_factory=list)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from orrery.cli.command_parser import CONTROLLER
+from orrery.project.private_hosts import PrivateHosts, project_has_hosts
 from plugin.errors import OperatorError
 
 
@@ -17,8 +18,14 @@ class ControllerProcess:
     """The owner's handle on a controller, which deletes its cluster even if the owner is killed."""
 
     def __init__(self, log: IO[bytes] | None = None) -> None:
-        """Starts the process. Its messages and those of seed steps go to `log`, or to standard error."""
+        """Starts the process. Its messages and those of seed steps go to `log`, or to standard error.
+
+        If the project has `[hosts]`, the calling thread must also start the cluster and its commands.
+        """
         self.data_dir = ""
+        self.hosts_warning = ""
+        """The warning about the names in `[hosts]` that do not resolve, or empty. It is also among the messages."""
+        self._hosts = PrivateHosts() if project_has_hosts() else None
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-m", "orrery.main", CONTROLLER],
             stdin=subprocess.PIPE,
@@ -33,8 +40,16 @@ class ControllerProcess:
         self.data_dir = self.request(
             "create", port_base=port_base, timeout_s=timeout, project_dir=".", has_command=True, **options
         )
+        if self._hosts is not None:
+            self._add_host_names(self._hosts)
         self.request("up")
         return dict(self.request("prepare_command"))
+
+    def _add_host_names(self, hosts: PrivateHosts) -> None:
+        addresses, problems = self.request("assign_host_addresses")
+        problems |= hosts.add(addresses, Path(self.data_dir, "hosts"))
+        if problems:
+            self.hosts_warning = self.request("warn_about_hosts", problems=problems)
 
     def notify(self, operation: str, **arguments: object) -> None:
         """Sends a request whose response is ignored."""

@@ -192,7 +192,8 @@ def command_environment(
     if any(name.lower() in _PROXY_VARIABLES for name in environment):
         no_proxy = environment.get("no_proxy") or environment.get("NO_PROXY")
         if no_proxy != "*":
-            hosts = filter(None, (no_proxy, "localhost", "127.0.0.1", state.host))
+            names = project.hosts if project and state.container_ports else ()
+            hosts = filter(None, (no_proxy, "localhost", "127.0.0.1", state.host, *names))
             no_proxy = ",".join(dict.fromkeys(hosts))
         environment["no_proxy"] = no_proxy
         environment["NO_PROXY"] = no_proxy

@@ -1,6 +1,7 @@
 """Parses and validates a project file. Every error names the line and the cause."""
 
 import json
+import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from difflib import get_close_matches
@@ -18,7 +19,7 @@ from cluster.deployment.catalog import (
     import_service_module,
     service_name,
 )
-from orrery.addresses.standard_ports import PortChoice, parse_ports
+from orrery.addresses.standard_ports import PortChoice, parse_port_table, parse_ports
 from orrery.configuration.settings import parse_settings
 from orrery.project.templates import find_references, is_variable_name
 from orrery.supervision import layout
@@ -31,12 +32,16 @@ from runtime.toml_lines import KeyPath, key_lines
 
 T = TypeVar("T")
 
-KEYS = ("services", "profile", "dev", "ports", "unset", "create", "env", "settings")
+KEYS = ("services", "profile", "dev", "ports", "unset", "create", "hosts", "env", "settings")
 CREATE_KEYS = (*KINDS, "commands", "init")
-_MISPLACED_IN_ENV = {*KEYS, *CREATE_KEYS} - {"unset", "roles", "databases", "sns_topics"}
+_MISPLACED_IN_ENV = {*KEYS, *CREATE_KEYS} - {"unset", "hosts", "roles", "databases", "sns_topics"}
 """The keys that are errors in `[env]`. The exceptions are valid variable names in earlier releases."""
 _TYPE_NAMES: dict[type, str] = {str: "a string", bool: "true or false", list: "an array", dict: "a table"}
 _SHOWN_CHARACTERS_MAX = 60
+HOSTS_MAX = 250
+"""The most names in `[hosts]`. The last byte of an address distinguishes them."""
+_HOST_NAME_CHARACTERS_MAX = 253
+_HOST_LABEL = re.compile(r"\w[\w-]{0,62}", re.ASCII)
 
 
 _key_lines = lru_cache(1)(key_lines)
@@ -60,6 +65,8 @@ class Project:
     commands: list[str] = field(default_factory=list)
     init: list[str] = field(default_factory=list)
     """LocalStack's init folders and scripts, relative to the file's directory."""
+    hosts: dict[str, dict[str, list[int]]] = field(default_factory=dict)
+    """The ports of each host name, by the names that `--ports` uses. The host names are in lower case."""
     env: dict[str, str] = field(default_factory=dict)
     """The variables of `[env]`, not yet expanded."""
     settings: list[str] = field(default_factory=list)
@@ -118,6 +125,7 @@ def parse_project(text: str, path: Path = Path(PROJECT_FILE)) -> Project:
         project.ports = _parse_ports(project, document["ports"])
     project.unset = _parse_unset(project, document.get("unset", []))
     _parse_create(project, _require(project, ("create",), document.get("create", {}), dict))
+    _parse_hosts(project, _require(project, ("hosts",), document.get("hosts", {}), dict))
     _parse_env(project, _require(project, ("env",), document.get("env", {}), dict))
     _parse_settings(project, _require(project, ("settings",), document.get("settings", {}), dict))
     return project
@@ -188,6 +196,40 @@ def _parse_ports(project: Project, value: object) -> PortChoice:
         return parse_ports(value)
     except ValueError as error:
         raise project.error(key_path, f"ports: {error}") from error
+
+
+def is_host_name(name: str) -> bool:
+    """Returns whether `[hosts]` accepts a name. It rejects IP addresses, and `localhost` with its subdomains."""
+    labels = name.lower().split(".")
+    if len(name) > _HOST_NAME_CHARACTERS_MAX or not name.isascii() or not all(map(_HOST_LABEL.fullmatch, labels)):
+        return False
+    return labels[-1] != "localhost" and not labels[-1].isdecimal()
+
+
+def _parse_hosts(project: Project, table: Mapping[str, object]) -> None:
+    if len(table) > HOSTS_MAX:
+        raise project.error(("hosts",), f"[hosts] has more than {HOSTS_MAX} names")
+    for name, value in table.items():
+        key_path = ("hosts", name)
+        shown = name[:_SHOWN_CHARACTERS_MAX]
+        if name in KEYS and not isinstance(value, dict):
+            raise project.error(key_path, f"{name} must come before the first [table]")
+        if not is_host_name(name):
+            raise project.error(key_path, f"{shown!r} is not a container's host name, such as db or cache.internal")
+        if name.lower() in project.hosts:
+            raise project.error(key_path, f"{shown!r} appears twice in [hosts]")
+        is_table_of_ports = isinstance(value, dict) and not any(isinstance(each, dict) for each in value.values())
+        if not is_table_of_ports or not value:
+            problem = f"{shown} must be a table such as {{ postgres = 5432 }}; a name with dots needs quotes"
+            raise project.error(key_path, problem)
+        try:
+            ports = parse_port_table(_require(project, key_path, value, dict))
+        except ValueError as error:
+            raise project.error(key_path, f"{shown}: {error}") from error
+        for service, spec in SERVICES.items():
+            if any(port.name in ports for port in spec.standard_ports):
+                _require_service(project, key_path, service, f"the host {shown}")
+        project.hosts[name.lower()] = ports
 
 
 def _parse_unset(project: Project, value: object) -> list[str]:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 from orrery.cli.cluster_arguments import add_cluster_arguments, add_http_argument
 from orrery.cli.command_parser import keep_abbreviations
 from orrery.project.controller_process import ControllerProcess
+from orrery.project.private_hosts import acquire_hosts_privilege
 from orrery.project.terraform import terraform_variables
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
@@ -71,6 +72,7 @@ def run(argv: list[str], faults: list[str], test: str | None, **options: Any) ->
         descriptor = os.open(os.devnull, os.O_WRONLY)
         os.dup2(descriptor, 2)
         os.set_inheritable(descriptor, descriptor == 2)
+    acquire_hosts_privilege()
     for number in FORWARDED:
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, _exit_on_signal)

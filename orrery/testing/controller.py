@@ -27,7 +27,7 @@ from orrery.cli.node_selection import find_leader
 from orrery.cli.up import REGISTERED_S_MAX, wait_until_registered
 from orrery.clock import client as clock
 from orrery.monitoring import status
-from orrery.project import http_option
+from orrery.project import host_names, http_option
 from orrery.project.aws_files import aws_isolation
 from orrery.project.binding import find_project, project_of_cluster, record_new_cluster
 from orrery.project.environment import application_variables, command_environment, omitted_variables
@@ -53,6 +53,7 @@ from plugin.local.nodes import cluster_nodes, resolve_node
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.platform import disable_fsync
 from runtime.real import command_processes
+from runtime.terminal import print_error
 
 PARENT_POLL_S = 0.2
 """Seconds between an idle controller's checks that its parent is alive; forks can keep stdin open."""
@@ -196,6 +197,18 @@ class Controller:
         self._cleanup.callback(self._kill_all)
         self._cleanup.callback(self._end_commands)
         return root
+
+    def assign_host_addresses(self) -> tuple[dict[str, str], dict[str, str]]:
+        """Returns the addresses of the names in `[hosts]`, and the cause for each name without one. It precedes `up`."""
+        assert self._project is not None
+        return host_names.assign_addresses(self._project, self._initial)
+
+    def warn_about_hosts(self, problems: Mapping[str, str]) -> str:
+        """Prints and returns the warning for names that do not resolve, given the cause for each."""
+        assert self._project is not None
+        warning = host_names.describe_unresolved(self._project, problems)
+        print_error(warning)
+        return warning
 
     def up(self) -> dict[str, object]:
         """Starts the cluster and applies `[create]`. Returns the variables for clients, each node's endpoints, and the

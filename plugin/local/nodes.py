@@ -11,6 +11,7 @@ from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from plugin.value_files import read_value_file
+from runtime.real.socket_handoff import socket_name
 
 CONSOLE_PORT = 190
 """The console's port, as an offset from the cluster's port base."""
@@ -118,14 +119,15 @@ def standard_ports(state: ClusterState, service: str) -> list[StandardPort]:
     return ports
 
 
-def is_port_held_by_cluster(directory: ClusterDirectory, state: ClusterState, port: int) -> bool:
-    """Returns whether a running node of this cluster holds the shared port."""
-    return any(holds_port(directory, node, port) for node in state.nodes.values())
+def is_port_held_by_cluster(directory: ClusterDirectory, state: ClusterState, port: int, host: str = "") -> bool:
+    """Returns whether a running node of this cluster holds the shared port, by default on the cluster's host."""
+    return any(holds_port(directory, node, port, host) for node in state.nodes.values())
 
 
-def holds_port(directory: ClusterDirectory, node: NodeState, port: int) -> bool:
+def holds_port(directory: ClusterDirectory, node: NodeState, port: int, host: str = "") -> bool:
     """Returns whether a node's process is running and holds the shared port."""
-    return (directory.shared_sockets_dir / f"{port}.tcp.{node.pid}").exists() and is_alive(node.pid, node.start)
+    offer = directory.shared_sockets_dir / f"{socket_name(host, port, 'tcp')}.{node.pid}"
+    return offer.exists() and is_alive(node.pid, node.start)
 
 
 def _running_nodes(state: ClusterState, nodes: Sequence[Node]) -> list[Node]:

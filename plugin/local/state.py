@@ -84,6 +84,8 @@ class ClusterState:
     """The standard ports that were moved or turned off, by name. None if the cluster serves no standard ports."""
     ports_are_public: bool = False
     """Whether the standard ports listen on all interfaces, as in a container. The nodes' own ports never do."""
+    container_ports: dict[str, dict[str, list[int]]] = field(default_factory=dict)
+    """The ports of the project's `[hosts]`, by loopback address and then by name. Only a temporary cluster has any."""
     is_temporary: bool = False
     """Whether the cluster belongs to `orrery run`, `orrery explore` or the fixtures, which delete it."""
     proxies_http: bool = False

@@ -16,7 +16,7 @@ from functools import partial
 from typing import NamedTuple, Unpack, cast
 
 from runtime.real.net import bind_socket
-from runtime.real.socket_handoff import offer_socket, receive_socket, wait_readable
+from runtime.real.socket_handoff import offer_socket, receive_socket, socket_name, wait_readable
 from runtime.runtime import DatagramFactory, Datagrams, ListenOptions, Net, StreamFactory
 
 RETRY_S = 0.25
@@ -100,8 +100,7 @@ class SharedPortsNet:
         """Binds the shared socket or receives it from a holder, and serves it until cancelled."""
         address = shared_address.host or own_host, shared_address.port
         protocol = "tcp" if kind == socket.SOCK_STREAM else "udp"
-        family_suffix = "6" if ":" in shared_address.host else ""
-        name = f"{shared_address.port}.{protocol}{family_suffix}"
+        name = socket_name(shared_address.host, shared_address.port, protocol)
         attempts = 0
         if self._are_free is not None:
             await self._are_free.wait()

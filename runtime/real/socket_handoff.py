@@ -16,6 +16,15 @@ _PATH_BYTES_MAX = 100
 """Maximum length of a Unix socket path. `sun_path` has 104 bytes on macOS and 108 on Linux."""
 
 
+def socket_name(host: str, port: int, protocol: str) -> str:
+    """Returns the name under which processes offer a socket. `host` is that of a `SharedAddress`."""
+    if ":" in host:
+        return f"{port}.{protocol}6"
+    if host.startswith("127.") and host != "127.0.0.1":  # Each further loopback address can have the same port.
+        return f"{host}-{port}.{protocol}"
+    return f"{port}.{protocol}"
+
+
 async def wait_readable(sock: socket.socket) -> None:
     """Waits until the socket has data, or a connection to accept."""
     loop = asyncio.get_running_loop()
