@@ -118,6 +118,8 @@ class Explorer:
                 has_started = True
                 if is_first:
                     self._survey(job)
+                elif not job.cluster.unresolved_hosts <= self._jobs[0].cluster.unresolved_hosts:
+                    return  # This thread has inherited the first job's hosts file, whose names lead to that cluster.
                 while task := self._take(is_first=is_first):
                     if is_private and not self._networks.can_run(job, task.target, self._usual_s(task)):
                         self._leave_to_first_job(task)

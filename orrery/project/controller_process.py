@@ -9,8 +9,9 @@ from contextlib import redirect_stdout, suppress
 from pathlib import Path
 from typing import IO, Any
 
+from orrery.addresses.namespaces import MountNamespace
 from orrery.cli.command_parser import CONTROLLER
-from orrery.project.private_hosts import PrivateHosts, project_has_hosts
+from orrery.project.private_hosts import NO_NAMESPACE, cover_hosts_file, read_host_names
 from plugin.errors import OperatorError
 
 
@@ -20,12 +21,19 @@ class ControllerProcess:
     def __init__(self, log: IO[bytes] | None = None) -> None:
         """Starts the process. Its messages and those of seed steps go to `log`, or to standard error.
 
-        If the project has `[hosts]`, the calling thread must also start the cluster and its commands.
+        If the project has `[hosts]`, the calling thread enters a mount namespace. That thread must also start the
+        cluster and its commands.
         """
         self.data_dir = ""
+        self.unresolved_hosts: set[str] = set()
+        """The names in `[hosts]` that do not lead to the cluster."""
         self.hosts_warning = ""
-        """The warning about the names in `[hosts]` that do not resolve, or empty. It is also among the messages."""
-        self._hosts = PrivateHosts() if project_has_hosts() else None
+        """The warning about those names, or empty. It is also among the messages."""
+        self._host_names = read_host_names()
+        self._namespace: MountNamespace | None = None
+        if self._host_names:
+            with suppress(OSError):
+                self._namespace = MountNamespace()
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-m", "orrery.main", CONTROLLER],
             stdin=subprocess.PIPE,
@@ -40,14 +48,18 @@ class ControllerProcess:
         self.data_dir = self.request(
             "create", port_base=port_base, timeout_s=timeout, project_dir=".", has_command=True, **options
         )
-        if self._hosts is not None:
-            self._add_host_names(self._hosts)
+        if self._host_names:
+            self._add_host_names()
         self.request("up")
         return dict(self.request("prepare_command"))
 
-    def _add_host_names(self, hosts: PrivateHosts) -> None:
-        addresses, problems = self.request("assign_host_addresses")
-        problems |= hosts.add(addresses, Path(self.data_dir, "hosts"))
+    def _add_host_names(self) -> None:
+        if self._namespace is None:
+            problems = dict.fromkeys(self._host_names, NO_NAMESPACE)
+        else:
+            addresses, problems = self.request("assign_host_addresses")
+            problems |= cover_hosts_file(self._namespace, addresses, Path(self.data_dir, "hosts"))
+        self.unresolved_hosts = set(problems)
         if problems:
             self.hosts_warning = self.request("warn_about_hosts", problems=problems)
 

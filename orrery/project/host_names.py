@@ -46,7 +46,7 @@ def describe_unresolved(project: Project, problems: Mapping[str, str]) -> str:
         for name in problems:
             if problems[name] == problem:
                 lines.append(f"  {name}: {_advise(project, name, variables)}")
-    lines.append(f"Set the variables in [env], and remove these names from [hosts] in {PROJECT_FILE}.")
+    lines.append(f"In {PROJECT_FILE}, [env] can set variables. Removing a name from [hosts] ends its warning.")
     return "\n".join(lines)
 
 

@@ -15,48 +15,40 @@ from runtime.real.text_file import decode_text, read_bytes_blocking
 from runtime.toml import parse_toml
 
 SYSTEM_HOSTS = Path("/etc/hosts")
-_NO_NAMESPACE = "this system does not allow a private mount namespace"
+NO_NAMESPACE = "this system does not allow a private mount namespace"
 _NOT_READ = "the system's resolver, such as nscd or systemd-resolved, does not read a private hosts file"
 
 
-def project_has_hosts() -> bool:
-    """Returns whether the project file has `[hosts]`. It avoids the project's parser, whose import takes long."""
+def read_host_names() -> list[str]:
+    """Returns the names in the project's `[hosts]`. It avoids the project's parser, whose import takes long."""
     file = locate().project_file
     if file is None:
-        return False
+        return []
     with suppress(OSError, ValueError):  # The cluster's start reports an invalid file.
         content = read_bytes_blocking(str(file), PROJECT_BYTES_MAX)
         document = parse_toml(decode_text(content, str(file)))
-        return bool(document.get("hosts"))
-    return False
+        hosts = document.get("hosts")
+        if isinstance(hosts, dict):
+            return [name.lower() for name in hosts]
+    return []
 
 
 def acquire_hosts_privilege() -> None:
-    """Lets threads create `PrivateHosts`, if the project needs it. The process must have only one thread."""
-    if project_has_hosts():
+    """Lets threads create a `MountNamespace`, if the project needs one. The process must have only one thread."""
+    if read_host_names():
         acquire_privilege(MountNamespace)
 
 
-class PrivateHosts:
-    """The hosts file of one thread and of the processes that it starts. Only that thread may use this object."""
-
-    def __init__(self) -> None:
-        self._namespace: MountNamespace | None = None
-        with suppress(OSError):
-            self._namespace = MountNamespace()
-
-    def add(self, addresses: Mapping[str, str], copy: Path) -> dict[str, str]:
-        """Gives each name its address, in a new file at `copy`. Returns the cause for each name that fails."""
-        if self._namespace is None:
-            return dict.fromkeys(addresses, _NO_NAMESPACE)
-        try:
-            original = SYSTEM_HOSTS.read_text(encoding="latin-1")
-            copy.write_text(format_hosts(original, addresses), encoding="latin-1")
-            copy.chmod(0o644)  # Root's commands may change to another user.
-            self._namespace.cover(SYSTEM_HOSTS, copy)
-        except OSError as error:
-            return dict.fromkeys(addresses, f"a private copy of {SYSTEM_HOSTS} cannot be mounted: {error.strerror}")
-        return {name: _NOT_READ for name, address in addresses.items() if not _resolves_to(name, address)}
+def cover_hosts_file(namespace: MountNamespace, addresses: Mapping[str, str], copy: Path) -> dict[str, str]:
+    """Gives each name its address in a namespace, with a new file at `copy`. Returns the cause for each that fails."""
+    try:
+        original = SYSTEM_HOSTS.read_text(encoding="latin-1")
+        copy.write_text(format_hosts(original, addresses), encoding="latin-1")
+        copy.chmod(0o644)  # Root's commands may change to another user.
+        namespace.cover(SYSTEM_HOSTS, copy)
+    except OSError as error:
+        return dict.fromkeys(addresses, f"a private copy of {SYSTEM_HOSTS} cannot be mounted: {error.strerror}")
+    return {name: _NOT_READ for name, address in addresses.items() if not _resolves_to(name, address)}
 
 
 def format_hosts(original: str, addresses: Mapping[str, str]) -> str:

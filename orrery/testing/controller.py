@@ -199,7 +199,7 @@ class Controller:
         return root
 
     def assign_host_addresses(self) -> tuple[dict[str, str], dict[str, str]]:
-        """Returns the addresses of the names in `[hosts]`, and the cause for each name without one. It precedes `up`."""
+        """Returns the addresses of the names in `[hosts]`, and the cause for each one missing. It precedes `up`."""
         assert self._project is not None
         return host_names.assign_addresses(self._project, self._initial)
 

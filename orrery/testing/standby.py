@@ -198,7 +198,8 @@ def _services_to_start(state: ClusterState, used: Collection[str]) -> Collection
     """
     all_services = state.services
     setting_names = [name for settings in state.settings.values() for name in settings]
-    has_other_ports = state.ports is not None or any("listen" in name for name in setting_names)
+    has_shared_ports = state.ports is not None or bool(state.container_ports)
+    has_other_ports = has_shared_ports or any("listen" in name for name in setting_names)
     if has_other_ports or state.dev or state.users_keys_file or "telemetry" in all_services:
         return all_services
     if _named_files(state):  # A later start could read what the test has written to them.

@@ -21,6 +21,7 @@ PLAIN_PROJECT = {
     "profile": "small",
     "dev": True,
     "ports": {"redis": 6380, "s3": 9153},
+    "hosts": {"cache": {"redis": 6379}, "store": {"s3": 9000}},
     "settings": {
         "cache.password": "hunter2",
         "aws.root_access_key": "admin",

@@ -30,6 +30,10 @@ topics = [{ name = "orders", partitions = 3, config = { cleanup.policy = "compac
 commands = ['''
 echo é''']
 
+[hosts]
+Cache = { redis = [6379, 6380] }
+"files.internal" = { s3 = 9000 }
+
 [env]
 BROKER = "${REDIS_URL}/1"
 WORKERS = 2
@@ -52,6 +56,7 @@ def test_all_keys():
         Topic("orders", 3, {"cleanup": {"policy": "compact"}}),
     ]
     assert project.commands == ["echo é"]
+    assert project.hosts == {"cache": {"redis": [6379, 6380]}, "files.internal": {"s3": [9000]}}
     assert project.env == {"BROKER": "${REDIS_URL}/1", "WORKERS": "2"}
     assert project.settings == ["cache.log.level=debug", "broker.log.level=warning"]
 
@@ -97,6 +102,15 @@ def test_the_examples_of_the_manual():
         ('[create]\ntopics = [{ name = "a", config = { x = 1 } }]', "line 2: topic 'a': unknown topic configuration"),
         ('services = ["redis"]\n[create]\nqueues = ["a"]', "line 3: create.queues needs the service broker"),
         ('[create]\ninit = ["absent.d"]', "line 2: init: absent.d does not exist"),
+        ("[hosts]\ncache = 6379", "line 2: cache must be a table such as"),
+        ("[hosts]\nmy.cache = { redis = 6379 }", "a name with dots needs quotes"),
+        ("[hosts]\ncache = { reddis = 6379 }", "line 2: cache: there is no port 'reddis'"),
+        ("[hosts]\ndb = { postgres = 5432 }", "line 2: the host db needs the service postgres"),
+        ("[hosts]\na = { redis = 1 }\nA = { redis = 2 }", "line 3: 'A' appears twice"),
+        ("[hosts]\ndev = true", "line 2: dev must come before the first [table]"),
+        ("[hosts]\nlocalhost = { redis = 1 }", "line 2: 'localhost' is not a container's host name"),
+        ('[hosts]\n"127.0.0.1" = { redis = 1 }', "is not a container's host name"),
+        ('[hosts]\n"a\\n127.0.0.9 b" = { redis = 1 }', "is not a container's host name"),
         ('[env]\nA = "$HOME"', "line 2: A: write ${NAME}"),
         ('[env]\n"A;B" = ""', "line 2: 'A;B' is not a variable name"),
         ('services = ["s3"]\n[env]\nA = "${REDIS_URL}"', "line 3: A needs REDIS_URL, which is not set; add cache"),
