@@ -86,7 +86,10 @@ class MountNamespace:
         _call_libc("mount", None, b"/", None, ctypes.c_ulong(_MS_REC | _MS_SLAVE), None)
 
     def cover(self, target: Path, source: Path) -> None:
-        """Makes the path `target` lead to the file `source`. The original file is unchanged. Raises OSError."""
+        """Makes the path `target` lead to the file `source`. The original file is unchanged. Raises OSError.
+
+        The mount disappears if another namespace deletes the file to which `target` led before.
+        """
         _call_libc("mount", bytes(source), bytes(target), None, ctypes.c_ulong(_MS_BIND), None)
 
 

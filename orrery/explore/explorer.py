@@ -51,6 +51,8 @@ class Explorer:
         """The tasks that other jobs have left to the first one, because their tests fail in a private network."""
         self._jobs: list[Job] = []
         self._threads: list[threading.Thread] = []
+        self._jobs_wanted = 1
+        """The number of jobs that the main thread must start. A job's thread would pass on its own hosts file."""
         self._start_s = time.monotonic()
         self._stop_reason = ""
         """The first reason that was passed to `stop`, or empty while the exploration continues."""
@@ -77,6 +79,8 @@ class Explorer:
             while alive := [thread for thread in self._threads if thread.is_alive()]:
                 alive[0].join(POLL_S)
                 with self._changed:
+                    while len(self._threads) < self._jobs_wanted and self._threads[0].is_alive():
+                        self._start_job(is_first=False)
                     self._progress.status(self._describe())
                     if stopped_s is None and self._stop_reason:
                         stopped_s = time.monotonic()
@@ -118,8 +122,6 @@ class Explorer:
                 has_started = True
                 if is_first:
                     self._survey(job)
-                elif not job.cluster.unresolved_hosts <= self._jobs[0].cluster.unresolved_hosts:
-                    return  # This thread has inherited the first job's hosts file, whose names lead to that cluster.
                 while task := self._take(is_first=is_first):
                     if is_private and not self._networks.can_run(job, task.target, self._usual_s(task)):
                         self._leave_to_first_job(task)
@@ -160,8 +162,7 @@ class Explorer:
                         self._longest_setup_s = max(self._longest_setup_s, run.setup_s)
                         self._progress.failure_without_faults(target, run)
                     # Each job costs a cluster, so it starts only when there is work for it.
-                    while len(self._threads) <= min(extra_jobs_max, self._agenda.unexplored):
-                        self._start_job(is_first=False)
+                    self._jobs_wanted = max(self._jobs_wanted, 1 + min(extra_jobs_max, self._agenda.unexplored))
                     self._changed.notify_all()
         self._is_surveying = False
 

@@ -69,10 +69,6 @@ class JobCluster:
         return self._controller.data_dir
 
     @property
-    def unresolved_hosts(self) -> set[str]:
-        return self._controller.unresolved_hosts
-
-    @property
     def hosts_warning(self) -> str:
         return self._controller.hosts_warning
 

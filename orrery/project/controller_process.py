@@ -25,10 +25,8 @@ class ControllerProcess:
         cluster and its commands.
         """
         self.data_dir = ""
-        self.unresolved_hosts: set[str] = set()
-        """The names in `[hosts]` that do not lead to the cluster."""
         self.hosts_warning = ""
-        """The warning about those names, or empty. It is also among the messages."""
+        """The warning about the names in `[hosts]` that do not resolve, or empty. It is also among the messages."""
         self._host_names = read_host_names()
         self._namespace: MountNamespace | None = None
         if self._host_names:
@@ -59,7 +57,6 @@ class ControllerProcess:
         else:
             addresses, problems = self.request("assign_host_addresses")
             problems |= cover_hosts_file(self._namespace, addresses, Path(self.data_dir, "hosts"))
-        self.unresolved_hosts = set(problems)
         if problems:
             self.hosts_warning = self.request("warn_about_hosts", problems=problems)
 

@@ -3,7 +3,6 @@
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import replace
 
 from orrery.addresses.ports import port_unavailable_reason
 from orrery.addresses.standard_ports import DEFAULT_PORTS, container_ports

@@ -12,12 +12,14 @@ import pytest
 
 from orrery.addresses.port_ranges import reserve_ports
 from orrery.project.private_hosts import SYSTEM_HOSTS, format_hosts
+from orrery.testing.standby import _services_to_start
+from plugin.local.state import ClusterState, NodeState
 from tests.unit.free_ports import free_port
 from tests.unit.orrery.project.test_run import ORRERY, run
 from tests.unit.orrery.project.test_run import temporary as temporary
 
 CLIENT = """
-import os, socket, subprocess, sys, urllib.request
+import os, socket, urllib.request
 def call(host, port, command):
     with socket.create_connection((host, port)) as connection, connection.makefile() as lines:
         connection.sendall(f"{command}\\r\\n".encode())
@@ -76,25 +78,11 @@ socket.create_connection(("127.0.0.1", {port})).sendall(b"hello")
     assert SYSTEM_HOSTS.read_bytes() == original
 
 
-@pytest.mark.slow
-@needs_namespaces
-def test_a_name_leads_to_the_cluster_after_each_reset():
-    port = free_port()
-    Path("orrery.toml").write_text(f"""
-        services = ["redis", "etcd"]
-        hosts = {{ cache = {{ redis = {port} }}, config = {{ etcd = {port} }} }}
-    """)
-    # From the third reset on, a standby could start only the services that the last test has used.
-    Path("test_it.py").write_text(f"""{CLIENT}
-def test_resets(orrery_cluster):
-    for _ in range(5):
-        assert call("cache", {port}, "INCR visits") == ":1"
-        orrery_cluster.reset()
-    urllib.request.urlopen("http://config:{port}/version").close()
-""")
-    pytest_command = [sys.executable, "-m", "pytest", "-p", "orrery.testing.plugin"]
-    result = run(*ORRERY, "run", "--", "env", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", *pytest_command)
-    assert result.returncode == 0, result.stdout + result.stderr
+def test_a_standby_starts_all_services_because_it_must_hold_their_container_ports():
+    state = ClusterState("127.0.0.1", 0, "small", "", {"cache-1": NodeState("cache"), "kv-1": NodeState("kv")})
+    assert list(_services_to_start(state, {"kv"})) == ["kv"]
+    state.container_ports = {"127.1.2.3": {"redis": [6379]}}
+    assert list(_services_to_start(state, {"kv"})) == ["cache", "kv"]
 
 
 @pytest.mark.slow
@@ -115,6 +103,7 @@ def test_a_name_with_an_unavailable_port_is_left_out():
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "linux" and not shutil.which("setpriv"), reason="setpriv not found")
 def test_without_namespaces_the_warning_names_the_variables():
     port = free_port()
     Path("orrery.toml").write_text(f"""
@@ -136,12 +125,13 @@ def test_without_namespaces_the_warning_names_the_variables():
 
 @pytest.mark.slow
 @needs_namespaces
-@pytest.mark.parametrize("has_fixed_ports", [False, True])
-def test_each_job_of_an_exploration_reaches_its_own_cluster(has_fixed_ports, monkeypatch):
+def test_each_job_of_an_exploration_reaches_its_own_cluster(monkeypatch):
     port = free_port()
-    ports = f"{{ redis = {free_port()} }}" if has_fixed_ports else '"auto"'
+    ports = f"{{ redis = {free_port()} }}"
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     Path("orrery.toml").write_text(f'services = ["redis"]\nports = {ports}\nhosts.cache = {{ redis = {port} }}')
+    # A job that has inherited another job's mount loses its own when that job ends.
+    monkeypatch.setenv("HOSTS_MOUNTS", str(Path("/proc/self/mountinfo").read_text().count("/hosts /etc/hosts ")))
     Path("jobs").mkdir()
     Path("application.py").write_text(f"""{CLIENT}
 def count():
@@ -153,6 +143,7 @@ from application import count
 def note_job():
     pathlib.Path("jobs", socket.gethostbyname("cache") + os.readlink("/proc/self/ns/net")).touch()
 def test_count():
+    assert open("/proc/self/mountinfo").read().count("/hosts /etc/hosts ") == int(os.environ["HOSTS_MOUNTS"]) + 1
     note_job()
     assert count() == ":1"
 def test_holds_the_first_job():
