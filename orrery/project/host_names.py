@@ -42,9 +42,8 @@ def describe_unresolved(project: Project, problems: Mapping[str, str]) -> str:
     lines = []
     for problem in dict.fromkeys(problems.values()):
         lines.append(f"warning: these host names do not lead to the cluster, because {problem}:")
-        for name in problems:
-            if problems[name] == problem:
-                lines.append(f"  {name}: {_advise(project, name, variables)}")
+        names = [name for name, cause in problems.items() if cause == problem]
+        lines += [f"  {name}: {_advise(project, name, variables)}" for name in names]
     lines.append(f"In {PROJECT_FILE}, [env] can set variables. Removing a name from [hosts] ends its warning.")
     return "\n".join(lines)
 
