@@ -20,6 +20,7 @@ from orrery.explore.reruns import run_baseline
 from orrery.explore.results import Exploration
 from orrery.explore.settings import Settings
 from orrery.explore.survey import Survey
+from orrery.project.private_hosts import acquire_hosts_privilege
 from plugin.errors import OperatorError
 from runtime.terminal import format_elapsed
 
@@ -44,11 +45,14 @@ class Explorer:
         self._agenda = Agenda(self._exploration, settings)
         self._progress = Progress()
         self._changed = threading.Condition()
+        acquire_hosts_privilege()
         self._networks = PrivateNetworks(settings)
         self._host_tasks: list[BaselineTask | TrialTask] = []
         """The tasks that other jobs have left to the first one, because their tests fail in a private network."""
         self._jobs: list[Job] = []
         self._threads: list[threading.Thread] = []
+        self._jobs_wanted = 1
+        """The number of jobs that the main thread must start. A job's thread would pass on its own hosts file."""
         self._start_s = time.monotonic()
         self._stop_reason = ""
         """The first reason that was passed to `stop`, or empty while the exploration continues."""
@@ -75,6 +79,8 @@ class Explorer:
             while alive := [thread for thread in self._threads if thread.is_alive()]:
                 alive[0].join(POLL_S)
                 with self._changed:
+                    while len(self._threads) < self._jobs_wanted and self._threads[0].is_alive():
+                        self._start_job(is_first=False)
                     self._progress.status(self._describe())
                     if stopped_s is None and self._stop_reason:
                         stopped_s = time.monotonic()
@@ -135,6 +141,9 @@ class Explorer:
                 self.stop(first_line or type(error).__name__)
 
     def _survey(self, job: Job) -> None:
+        with self._changed:
+            for line in job.cluster.hosts_warning.splitlines():
+                self._progress.line(line)
         has_fixed_port_base = self._settings.cluster_options.get("port_base") not in (None, "auto")
         extra_jobs_max = self._settings.jobs - 1
         has_fixed_ports = job.cluster.has_standard_ports or has_fixed_port_base
@@ -153,8 +162,7 @@ class Explorer:
                         self._longest_setup_s = max(self._longest_setup_s, run.setup_s)
                         self._progress.failure_without_faults(target, run)
                     # Each job costs a cluster, so it starts only when there is work for it.
-                    while len(self._threads) <= min(extra_jobs_max, self._agenda.unexplored):
-                        self._start_job(is_first=False)
+                    self._jobs_wanted = max(self._jobs_wanted, 1 + min(extra_jobs_max, self._agenda.unexplored))
                     self._changed.notify_all()
         self._is_surveying = False
 

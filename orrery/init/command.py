@@ -8,6 +8,7 @@ from pathlib import Path
 from orrery.init.compose_program import COMPOSE_FILES, load_project_files
 from orrery.init.database_choice import keep_database_choice
 from orrery.init.draft import Replacement, to_expandable, to_template
+from orrery.init.hosts import add_host_names
 from orrery.init.plan import make_plan
 from orrery.init.report import report_lines
 from orrery.project.file import parse_project, validate_resources
@@ -56,6 +57,7 @@ def run(compose_files: list[str], prints: bool) -> int:
         project = load_project_files(compose_files, os.environ)
         plan = make_plan(project, os.environ)
         keep_database_choice(plan.total, is_for_tests=project.is_workflow)
+        add_host_names(plan, project)
         report = "\n".join(map(escape_unprintable, report_lines(project, plan)))
         if not plan.total.services:
             raise OperatorError(f"Orrery replaces none of the containers, so no file was written.\n{report}")
@@ -103,6 +105,7 @@ def format_project(total: Replacement) -> str:
     create["init"] = [os.path.relpath(path) for path in total.init]
     tables: Mapping[str, Mapping[str, object]] = {
         "create": {key: to_expandable(value) for key, value in create.items() if value},
+        "hosts": total.hosts,
         "env": {name: to_template(value) for name, value in total.environment.items()},
         "settings": {name: to_expandable(value) for name, value in total.settings.items()},
     }

@@ -9,7 +9,9 @@ from contextlib import redirect_stdout, suppress
 from pathlib import Path
 from typing import IO, Any
 
+from orrery.addresses.namespaces import MountNamespace
 from orrery.cli.command_parser import CONTROLLER
+from orrery.project.private_hosts import NO_NAMESPACE, cover_hosts_file, read_host_names
 from plugin.errors import OperatorError
 
 
@@ -17,8 +19,19 @@ class ControllerProcess:
     """The owner's handle on a controller, which deletes its cluster even if the owner is killed."""
 
     def __init__(self, log: IO[bytes] | None = None) -> None:
-        """Starts the process. Its messages and those of seed steps go to `log`, or to standard error."""
+        """Starts the process. Its messages and those of seed steps go to `log`, or to standard error.
+
+        If the project has `[hosts]`, the calling thread enters a mount namespace. That thread must also start the
+        cluster and its commands.
+        """
         self.data_dir = ""
+        self.hosts_warning = ""
+        """The warning about the names in `[hosts]` that do not resolve, or empty. It is also among the messages."""
+        self._host_names = read_host_names()
+        self._namespace: MountNamespace | None = None
+        if self._host_names:
+            with suppress(OSError):
+                self._namespace = MountNamespace()
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-m", "orrery.main", CONTROLLER],
             stdin=subprocess.PIPE,
@@ -33,8 +46,19 @@ class ControllerProcess:
         self.data_dir = self.request(
             "create", port_base=port_base, timeout_s=timeout, project_dir=".", has_command=True, **options
         )
+        if self._host_names:
+            self._add_host_names()
         self.request("up")
         return dict(self.request("prepare_command"))
+
+    def _add_host_names(self) -> None:
+        if self._namespace is None:
+            problems = dict.fromkeys(self._host_names, NO_NAMESPACE)
+        else:
+            addresses, problems = self.request("assign_host_addresses")
+            problems |= cover_hosts_file(self._namespace, addresses, Path(self.data_dir, "hosts"))
+        if problems:
+            self.hosts_warning = self.request("warn_about_hosts", problems=problems)
 
     def notify(self, operation: str, **arguments: object) -> None:
         """Sends a request whose response is ignored."""
