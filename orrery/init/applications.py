@@ -4,7 +4,7 @@ import re
 from collections.abc import Collection, Sequence
 from functools import partial
 
-from orrery.init.compose import Container
+from orrery.init.container import Container
 from orrery.init.draft import Replacement
 from orrery.init.kafka import is_http_port
 

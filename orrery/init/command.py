@@ -7,7 +7,7 @@ from pathlib import Path
 
 from orrery.init.compose_program import COMPOSE_FILES, load_project_files
 from orrery.init.database_choice import keep_database_choice
-from orrery.init.draft import Replacement, to_expandable, to_template
+from orrery.init.draft import Replacement, to_template, to_templates
 from orrery.init.hosts import add_host_names
 from orrery.init.plan import make_plan
 from orrery.init.report import report_lines
@@ -96,20 +96,23 @@ def format_project(total: Replacement) -> str:
     """Returns the text of the project file, with paths relative to the working directory."""
     ports = {name: _port_setting(numbers) for name, numbers in total.ports.items()}
     options = {"services": total.services, "profile": total.profile, "dev": True, "ports": ports or "standard"}
-    if total.env_files:
-        options["env_file"] = [os.path.relpath(path) for path in total.env_files]
     create: dict[str, object] = {}
     for kind, resources in total.resources.items():
         # A resource without settings is written as its name alone.
         create[kind] = [{"name": name, **settings} if settings else name for name, settings in resources.items()]
     create["init"] = [os.path.relpath(path) for path in total.init]
-    tables: Mapping[str, Mapping[str, object]] = {
-        "create": {key: to_expandable(value) for key, value in create.items() if value},
+    tables: dict[str, Mapping[str, object]] = {
+        "create": {key: value for key, value in create.items() if value},
         "hosts": total.hosts,
         "env": {name: to_template(value) for name, value in total.environment.items()},
-        "settings": {name: to_expandable(value) for name, value in total.settings.items()},
+        "settings": total.settings,
     }
     lines = [to_toml_line(key, value) for key, value in options.items()]
+    if total.env_files or total.reads_variables:
+        lines.append("# With this key, ${NAME} is expanded in the whole file, from your shell, these files and .env.")
+        lines.append(to_toml_line("env_file", [os.path.relpath(path) for path in total.env_files]))
+        for name in ("create", "settings"):
+            tables[name] = {key: to_templates(value) for key, value in tables[name].items()}
     if total.unset:
         lines.append("# These variables would override the application's choice of database. Remove any that it needs.")
         lines.append(to_toml_line("unset", total.unset))

@@ -7,7 +7,8 @@ The files are read in two passes. The first collects each service's definitions 
 import os
 import re
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from difflib import get_close_matches
 from pathlib import Path, PurePosixPath
@@ -18,8 +19,6 @@ from orrery.init.workflow import is_workflow, translate_workflow
 from orrery.project.env_file import interpolate, parse_raw_env_file, read_env_file
 from plugin.errors import OperatorError
 from runtime.yaml_nodes import LineError, Node, read_document
-
-__all__ = ["ComposeProject", "Container", "read_compose", "read_file"]
 
 FILES_MAX = 64
 EXTENDS_MAX = 16
@@ -64,8 +63,7 @@ def read_compose(paths: Sequence[Path], environment: Mapping[str, str]) -> Compo
     """Reads files as `docker compose -f A -f B` does, with the `.env` next to the first. Raises OperatorError."""
     directory = paths[0].parent
     project = ComposeProject(environment, paths=list(paths))
-    env_files = [Path(name) for name in environment.get("COMPOSE_ENV_FILES", "").split(",") if name]
-    variables = _with_defaults(project, environment, directory, env_files)
+    variables = _with_defaults(project, environment, directory, ())
     project.variables = variables
     definitions = _Definitions(project)
     files = [_ComposeFile(definitions, path, read_file(path), directory, variables) for path in paths]
@@ -109,12 +107,17 @@ def _with_defaults(
 
 
 def _read_variables(project: ComposeProject, path: Path, variables: Mapping[str, str]) -> dict[str, str]:
+    problems: list[str] = []
     try:
-        return read_env_file(path, variables, project.problems)
+        assignments = read_env_file(path, variables, problems)
     except OSError as error:
         raise OperatorError(f"cannot read {path}: {error.strerror}", code=2) from error
     except ValueError as error:
         raise OperatorError(str(error), code=2) from error
+    if problems:
+        project.problems += problems
+        project.invalid_env_files.add(path)
+    return assignments
 
 
 def _add_layer(layers: list[_Definition], layer: _Definition) -> None:
@@ -164,29 +167,44 @@ class _ComposeFile:
         others = [node for key, node in self._sections.items() if key not in _SECTIONS and not key.startswith("x-")]
         if "services" in self._sections:
             self._services = self._mapping(self._sections["services"], "`services`")
-        elif not others:
-            self._services = {}
         elif all(_looks_like_service(node) for node in self._sections.values()):
             self._services = self._sections  # Version 1 of the format.
+        elif not others or "include" in self._sections:
+            self._services = {}
         else:
             raise self._error(others[0], "this is not a compose file or a workflow: it has no `services` or `jobs`")
 
     def project_name(self) -> str:
-        return self._field(Node(1, self._sections), "name")
+        with self._report_error():
+            return self._field(Node(1, self._sections), "name")
+        return ""
+
+    @contextmanager
+    def _report_error(self) -> Iterator[None]:
+        """Turns an error into a task of the report. Release 0.5 accepted any value of the keys that it did not read."""
+        try:
+            yield
+        except OperatorError as error:
+            self._project.problems.append(str(error))
 
     def collect(self) -> None:
         """Adds the definitions of this file and of the files that it includes."""
         for entry in self._list(self._sections.get("include"), "`include`"):
             self._include(entry.value if isinstance(entry.value, dict) else {"path": entry})
         for section in ("secrets", "configs"):
-            for name, node in self._mapping(self._sections.get(section, Node(1, None)), f"`{section}`").items():
-                self._definitions.sources[section, name] = _Definition(self, self._mapping(node, f"`{name}`"))
+            with self._report_error():
+                self._collect_sources(section)
         services = self._definitions.services
         for name, node in self._services.items():
             if node.tag in _REMOVES_EARLIER:
                 services.pop(name, None)
             if node.tag != "!reset":
                 self._add_service(services.setdefault(name, []), name, depth=0)
+
+    def _collect_sources(self, section: str) -> None:
+        sources = self._mapping(self._sections.get(section, Node(1, None)), f"`{section}`")
+        for name, node in sources.items():
+            self._definitions.sources[section, name] = _Definition(self, self._mapping(node, f"`{name}`"))
 
     def _include(self, fields: Mapping[str, Node]) -> None:
         """Collects another project, which has its own directory and default variables."""
@@ -241,7 +259,8 @@ class _ComposeFile:
         """Applies one of this file's definitions to `container`, except for its environment files."""
         self._container = container
         if "build" in fields:
-            self._merge_build(container, fields["build"])
+            with self._report_error():
+                self._merge_build(container, fields["build"])
         if "image" in fields:
             container.image = self._text(fields["image"], "`image`")
         if "network_mode" in fields:
@@ -257,6 +276,8 @@ class _ComposeFile:
         for name in _reset_names(fields.get("environment")):
             container.declared.pop(name, None)
         self._merge_files(container, fields)
+        with self._report_error():
+            self._merge_configs(container, fields)
         self._merge_host_names(container, fields)
         self._merge_dependencies(container, fields)
         container.unread += [key for key in ("secrets", "post_start") if key in fields]
@@ -266,13 +287,13 @@ class _ComposeFile:
 
     def _merge_build(self, container: Container, node: Node) -> None:
         build = container.build or Build(self._directory)
+        container.build = build
         fields = node.value if isinstance(node.value, dict) else {"context": node}
         if "context" in fields:
             build.context = self._directory / self._text(fields["context"], "`context`")
         build.dockerfile = self._field(node, "dockerfile") or build.dockerfile
         build.target = self._field(node, "target") or build.target
         build.arguments |= self._environment(fields.get("args"))
-        container.build = build
 
     def _merge_files(self, container: Container, fields: Mapping[str, Node]) -> None:
         for volume in self._list(fields.get("volumes"), "`volumes`"):
@@ -287,6 +308,8 @@ class _ComposeFile:
                 container.secrets[target] = source
             elif value is not None:
                 container.secret_values[target] = value
+
+    def _merge_configs(self, container: Container, fields: Mapping[str, Node]) -> None:
         for config in self._list(fields.get("configs"), "`configs`"):
             target, source, _ = self._source("configs", config, "/")
             if source is None:
@@ -315,8 +338,8 @@ class _ComposeFile:
     def _merge_host_names(self, container: Container, fields: Mapping[str, Node]) -> None:
         for key in ("container_name", "hostname"):
             container.host_names += self._names(fields.get(key), f"`{key}`")
-        if "container_name" in fields:
-            container.container_name = self._text(fields["container_name"], "`container_name`")
+        for name in self._names(fields.get("container_name"), "`container_name`"):
+            container.container_name = name
         container.networks += self._names(fields.get("networks"), "`networks`")
         networks = fields["networks"].value if "networks" in fields else None
         if isinstance(networks, dict):
@@ -422,8 +445,6 @@ class _ComposeFile:
     def _words(self, node: Node) -> list[str]:
         if not isinstance(node.value, str):
             return [self._text(item, "an argument") for item in self._list(node, "a command")]
-        if "\xa0" in node.value:
-            self._project.problems.append(str(self._error(node, "a no-break space does not separate arguments")))
         try:
             return shlex.split(self._text(node, "a command"))
         except ValueError as error:

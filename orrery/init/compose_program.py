@@ -10,7 +10,7 @@ from orrery.init.compose import read_compose, read_resolved
 from orrery.init.container import ComposeProject
 from orrery.init.dockerfile import resolve_build
 from orrery.init.ownership import mark_application_images
-from orrery.project.expansion import read_dotenv
+from orrery.project.env_file import read_dotenv
 from plugin.errors import OperatorError
 
 COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
@@ -24,7 +24,16 @@ _PROGRAMS = (("docker", "compose"), ("docker-compose",))
 
 def load_project_files(names: Sequence[str], environment: Mapping[str, str]) -> ComposeProject:
     """Returns the project for the values of `--from`, with its Dockerfiles resolved. Raises OperatorError."""
-    project = load_compose(find_files(names, environment), environment)
+    given = [Path(name) for name in names]
+    paths = find_files(names, environment)
+    try:
+        project = _load(paths, environment)
+    except OperatorError as error:
+        has_default_files = paths != given and paths[0] == given[0]
+        if not has_default_files:
+            raise
+        project = _load(given, environment)  # Release 0.5 read only the given file.
+        project.problems.append(f"{error}; only {given[0]} was read")
     if not project.containers:
         raise OperatorError(f"{project.paths[0]} defines no services", code=2)
     project.problems = list(dict.fromkeys(project.problems))
@@ -60,7 +69,7 @@ def _first_file(directory: Path, names: Sequence[str]) -> list[Path]:
     return [directory / name for name in names if os.path.isfile(directory / name)][:1]  # noqa: PTH113 - it never raises
 
 
-def load_compose(paths: Sequence[Path], environment: Mapping[str, str]) -> ComposeProject:
+def _load(paths: Sequence[Path], environment: Mapping[str, str]) -> ComposeProject:
     """Reads a project, and prefers the containers that `docker compose config` prints. Raises OperatorError.
 
     Orrery's own reader always runs, because compose prints neither an error's line nor the origin of a value.

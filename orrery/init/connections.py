@@ -71,8 +71,7 @@ def connect_clients(plan: Plan, project: ComposeProject) -> None:
 def _load_env_files(plan: Plan, project: ComposeProject, applications: list[Container]) -> None:
     """Lists the applications' environment files. A later file takes precedence, so the first application's is last."""
     for client in applications:
-        # The project file rejects a file with an invalid line.
-        valid = [file for file in client.env_files if not any(f"{file}, line" in each for each in project.problems)]
+        valid = [file for file in client.env_files if file not in project.invalid_env_files]
         files = [os.path.relpath(file) for file in valid]
         added = [file for file in dict.fromkeys(map(Path, files)) if file not in plan.total.env_files]
         plan.total.env_files[:0] = added

@@ -128,6 +128,8 @@ class ComposeProject:
     """The files, as given to `docker compose -f`."""
     problems: list[str] = field(default_factory=list)
     """The mistakes for which compose rejects the project, although the rest of it can be read."""
+    invalid_env_files: set[Path] = field(default_factory=set)
+    """The environment files that have an invalid line, for which a project file would reject them."""
     is_workflow: bool = False
     """Whether the containers are the services and jobs of a GitHub Actions workflow."""
 

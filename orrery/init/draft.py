@@ -8,7 +8,6 @@ from typing import Any
 
 from cluster.service.dev_config import ORIGIN_PATTERN
 from orrery.init.container import ComposeProject, Container
-from orrery.project.expansion import escape_references
 from plugin.resources import KINDS
 from runtime.toml_writer import Value
 
@@ -56,6 +55,8 @@ class Replacement:
     init: list[Path] = field(default_factory=list)
     environment: dict[str, str] = field(default_factory=dict)
     env_files: list[Path] = field(default_factory=list)
+    reads_variables: bool = False
+    """Whether a value refers to a variable of the shell or of an environment file."""
     unset: list[str] = field(default_factory=list)
     settings: dict[str, Value] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
@@ -119,13 +120,13 @@ def to_template(value: str) -> str:
     return value.replace("$", "$$").replace("\0", "$")
 
 
-def to_expandable(value: object) -> object:
-    """Returns a value of the draft in the syntax of the project file outside `[env]`."""
+def to_templates(value: object) -> object:
+    """Returns a value of the draft with `to_template` applied to all of its strings."""
     if isinstance(value, dict):
-        return {key: to_expandable(item) for key, item in value.items()}
+        return {key: to_templates(item) for key, item in value.items()}
     if isinstance(value, list):
-        return [to_expandable(item) for item in value]
-    return escape_references(value).replace("\0", "$") if isinstance(value, str) else value
+        return [to_templates(item) for item in value]
+    return to_template(value) if isinstance(value, str) else value
 
 
 def listed_origins(text: str) -> list[str]:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
-from orrery.init.compose import Container, read_file
+from orrery.init.container import Container, read_file
 from orrery.init.draft import NotReplaceable, Replacement, Task, listed_origins
 from orrery.project.inherited import without_redirections
 from orrery.project.init_scripts import FILES_MAX, LEGACY_FOLDER, MOUNT_POINTS, SUFFIXES, is_script_entry

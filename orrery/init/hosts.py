@@ -1,13 +1,15 @@
 """Derives `[hosts]` from the names of the replaced containers."""
 
-from orrery.init.compose import ComposeProject
-from orrery.init.plan import Plan
+from orrery.init.container import ComposeProject
+from orrery.init.draft import Plan
 from orrery.project.file import is_host_name
 
 
 def add_host_names(plan: Plan, project: ComposeProject) -> None:
     """Adds the names by which the remaining containers reach each replaced server, with its container ports."""
     kept = [project.containers[name] for name in plan.kept]
+    if project.is_workflow and all(job.uses_host_network for job in kept if job.is_application):
+        return  # Such jobs reach their services on localhost.
     # These servers listen on all addresses of the machine, so they conflict with a listener on any address.
     owners = {host_port: container.name for container in kept for host_port, _ in container.ports}
     owners |= {port: container.name for container in kept if container.is_application for _, port in container.ports}

@@ -9,7 +9,7 @@ from itertools import pairwise
 from pathlib import PurePosixPath
 
 from orrery.init import postgres
-from orrery.init.compose import Container, read_file
+from orrery.init.container import Container, read_file
 from orrery.init.draft import NotReplaceable, Replacement, Task, listed_origins
 from orrery.init.emulators import replace_aws_emulator
 from orrery.init.kafka import replace_kafka
@@ -72,21 +72,12 @@ def _advise(service: str) -> str:
 def replace_container(container: Container) -> Replacement | None:
     """Returns a container's replacement, or None if it has nothing to do with Orrery. Raises NotReplaceable."""
     if container.is_built:  # Its `image` is only the name of the result.
-        return _replace_built_mail_catcher(container)
+        return None
     name = image_name(container)
     replace = _find_replacer(container)
     if name in _TOOLS or (replace is not None and _runs_only_tools(container)):
         return _replace_setup_job(container, _TOOLS.get(name, ""))
     return None if replace is None else replace(container)
-
-
-def _replace_built_mail_catcher(container: Container) -> Replacement | None:
-    """Returns the replacement of a built container that has a mail catcher's name, and otherwise None."""
-    if container.name not in MAIL_CATCHERS or container.mounts_project:
-        return None
-    result = MAIL_CATCHERS[container.name](container)
-    result.notes.append("it is recognized by its name; its Dockerfile is not read")
-    return result
 
 
 def _runs_only_tools(container: Container) -> bool:

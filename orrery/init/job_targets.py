@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 
 from cluster.service.web_guard import LOCALSTACK_DOMAIN
-from orrery.init.compose import Container
+from orrery.init.container import Container
 from orrery.init.images import image_name, is_job_target
 from orrery.init.setup_commands import simple_commands
 

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping
 
-from orrery.init.compose import Container
+from orrery.init.container import Container
 from orrery.init.draft import NotReplaceable, Replacement
 from orrery.init.setup_commands import add_topic, option, options
 

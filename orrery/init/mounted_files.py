@@ -8,8 +8,7 @@ from itertools import islice
 from pathlib import Path
 
 from orrery.init.container import Container, read_file
-from orrery.project.env_file import read_env_file
-from orrery.project.expansion import DOTENV
+from orrery.project.env_file import DOTENV, read_env_file
 from plugin.errors import OperatorError
 
 FILES_MAX = 200

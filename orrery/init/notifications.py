@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from orrery.init.compose import Container
+from orrery.init.container import Container
 from orrery.init.draft import NotReplaceable, Replacement
 from orrery.init.setup_commands import option, simple_commands
 

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from orrery.init.compose import ComposeProject, Container
+from orrery.init.container import ComposeProject, Container
 from orrery.init.draft import Replacement, Task
 
 _AUTHENTICATION = re.compile(r"PASS|SECRET|TOKEN|(?<![A-Z])ACL|AUTH|JAAS", re.IGNORECASE)

@@ -6,7 +6,8 @@ from pathlib import Path
 
 from orrery.init.applications import mentions
 from orrery.init.container import ComposeProject, Container
-from orrery.init.images import image_name, is_known_server
+from orrery.init.draft import NotReplaceable
+from orrery.init.images import image_name, is_known_server, replace_container
 from orrery.init.mounted_files import find_host_names, read_mounted_variables
 
 _APPLICATION_NAMES = ("api", "app", "backend", "server", "web", "webserver", "worker")
@@ -37,7 +38,7 @@ def mark_application_images(project: ComposeProject) -> None:
 def find_private_servers(project: ComposeProject) -> dict[str, list[str]]:
     """Returns the servers that only third-party containers use, each with the names of those containers.
 
-    A server is private only if the project evidently has another one for itself.
+    A server is private only if the project evidently has another one for itself, which Orrery can replace.
     """
     servers = [container for container in project.containers.values() if is_known_server(container)]
     users: dict[str, list[Container]] = {server.name: [] for server in servers}
@@ -53,7 +54,15 @@ def find_private_servers(project: ComposeProject) -> dict[str, list[str]]:
     for server in servers:
         if _is_private(server, servers, users):
             private[server.name] = [owner.name for owner in users[server.name]]
-    return private
+    has_own_server = any(server.name not in private and _is_replaceable(project, server) for server in servers)
+    return private if has_own_server else {}
+
+
+def _is_replaceable(project: ComposeProject, server: Container) -> bool:
+    try:
+        return project.is_active(server) and replace_container(server) is not None
+    except NotReplaceable:
+        return False
 
 
 def _is_private(server: Container, servers: list[Container], users: Mapping[str, list[Container]]) -> bool:

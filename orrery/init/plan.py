@@ -22,8 +22,6 @@ from plugin.errors import OperatorError
 from plugin.local.nodes import AWS_PORT_NAME
 from runtime.toml_writer import to_toml_line
 
-__all__ = ["Plan", "make_plan"]
-
 _AWS_SERVICES = frozenset({"s3", "sqs", "dynamodb", "scheduler", "sns", "ses"})
 _MINIO_IMAGES = frozenset({"minio", "mc", "minio-client"})
 _LOAD_BALANCERS = ("nginx", "haproxy")

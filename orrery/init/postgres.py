@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
 from cluster.deployment.catalog import import_service_module
-from orrery.init.compose import Container, read_file
+from orrery.init.container import Container, read_file
 from orrery.init.draft import NotReplaceable, Replacement, Task, reference
 from orrery.init.setup_commands import option, options, simple_commands
 from orrery.project.inherited import without_redirections

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from urllib.parse import quote
 
 from orrery.init.applications import LOCAL_HOST, has_address, is_port_of, mentions
-from orrery.init.compose import Container
+from orrery.init.container import Container
 from orrery.init.draft import Replacement, reference
 from orrery.init.postgres import PORT, SERVICE
 

@@ -8,9 +8,8 @@ from pathlib import Path
 
 from orrery.init.applications import LOCAL_HOST
 from orrery.init.container import ComposeProject, Container, Variable
-from orrery.init.draft import PASSWORD_SETTINGS, Plan, Task, has_reference, reference
-from orrery.project.env_file import read_env_file
-from orrery.project.expansion import DOTENV, read_dotenv
+from orrery.init.draft import PASSWORD_SETTINGS, Plan, Replacement, Task, has_reference, reference
+from orrery.project.env_file import DOTENV, read_dotenv, read_env_file
 from orrery.project.templates import is_variable_name
 from runtime.toml_writer import Value
 
@@ -26,7 +25,7 @@ def protect_secrets(plan: Plan, project: ComposeProject, environment: Mapping[st
 
     Otherwise, a server's password is copied with a warning, and a variable with another secret is omitted.
     """
-    finder = _ReferenceFinder(project, plan.total.env_files, environment)
+    finder = _ReferenceFinder(project, plan.total, environment)
     passwords: dict[str, str] = {}
     for name, part in plan.replaced.items():
         for password in part.passwords:
@@ -90,9 +89,9 @@ def _find_secrets(name: str, value: str) -> Iterator[tuple[int, int]]:
 class _ReferenceFinder:
     """Finds the variable that a value came from, and adds its file to `env_files` if the project file needs that."""
 
-    def __init__(self, project: ComposeProject, env_files: list[Path], environment: Mapping[str, str] | None) -> None:
+    def __init__(self, project: ComposeProject, total: Replacement, environment: Mapping[str, str] | None) -> None:
         self._project = project
-        self._env_files = env_files
+        self._total = total
         self._environment = environment
 
     def find(self, value: str, container: Container) -> str:
@@ -105,15 +104,20 @@ class _ReferenceFinder:
         candidates.sort(key=_unlikeliness)
         for variable in candidates:
             if self._make_available(variable, self._environment):
+                self._total.reads_variables = True
                 return reference(f"{variable.name}:-{variable.default}" if variable.default else variable.name)
         return ""
 
     def _make_available(self, variable: Variable, environment: Mapping[str, str]) -> bool:
         """Returns whether the project file's reference to a variable has the same value as in the container."""
         file = variable.file or self._project.paths[0].parent / DOTENV
-        for files in ([*self._env_files], [file, *self._env_files]):
-            if (_resolve(files, environment).get(variable.name) or variable.default) == variable.value:
-                self._env_files[:] = files
+        choices = [self._total.env_files]
+        if file not in self._project.invalid_env_files:
+            choices.append([file, *self._total.env_files])
+        for files in choices:
+            value = _resolve(files, environment).get(variable.name) or variable.default
+            if value == variable.value:
+                self._total.env_files = files
                 return True
         return False
 

@@ -22,6 +22,8 @@ def report_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
         yield from (f"  {'':<{width}}  note: {note}" for note in part.notes if not isinstance(note, Task))
     yield from _remaining_lines(project, plan)
     yield from (f"Note: {note}" for note in plan.total.notes if not isinstance(note, Task))
+    if plan.clients and not project.is_workflow:
+        yield "Note: with `orrery init --override` instead, the containers stay in compose and reach Orrery"
     if len(project.paths) > 1:
         yield f"Note: these files were read: {', '.join(map(str, project.paths))}"
 
@@ -48,12 +50,11 @@ def _container_tasks(project: ComposeProject, plan: Plan) -> Iterator[str]:
     applications = [client.name for client in clients if client.is_application]
     others = [client.name for client in clients if not client.is_application and project.is_active(client)]
     if applications:
-        on_host = f"Run {list_names(applications)} on this machine with `orrery run -- COMMAND`"
-        yield f"{on_host}, or use `orrery init --override` to stay in compose"
+        yield f"Run {list_names(applications)} on this machine with `orrery run -- COMMAND`"
     if others:
         servers = list(dict.fromkeys(server for name in others for server in plan.clients[name]))
-        remedy = "Use `orrery init --override` instead"
-        yield f"{remedy} if {list_names(others)} must reach {list_names(servers)}: containers cannot reach this cluster"
+        problem = "containers cannot reach this cluster"
+        yield f"Check whether {list_names(others)} must reach {list_names(servers)}: {problem}"
 
 
 def _compose_command(project: ComposeProject, *arguments: str) -> str:

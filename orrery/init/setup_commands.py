@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import PurePosixPath
 
-from orrery.init.compose import Container
+from orrery.init.container import Container
 from orrery.init.draft import Replacement
 
 _SHELLS = ("sh", "bash", "ash", "dash")

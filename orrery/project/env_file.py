@@ -1,11 +1,14 @@
 """Compose's variable interpolation, and its `.env` files."""
 
+import os
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from runtime.real.text_file import decode_text, read_bytes_blocking
 
+DOTENV = ".env"
 FILE_BYTES_MAX = 256 * 1024
 NESTING_MAX = 16
 EXPANDED_CHARACTERS_MAX = 1 << 20
@@ -109,6 +112,14 @@ def read_env_file(path: Path, variables: Mapping[str, str], problems: list[str])
     assignments = parse_env_file(text, variables, causes)
     problems += [f"{path}, line {line}: {cause}" for line, cause in causes.items()]
     return assignments
+
+
+def read_dotenv(directory: Path, environment: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables of a directory's `.env`. It is optional, and may have another program's syntax."""
+    if os.path.isfile(directory / DOTENV):  # noqa: PTH113 - it never raises
+        with suppress(OSError, ValueError):
+            return read_env_file(directory / DOTENV, environment, [])
+    return {}
 
 
 def parse_env_file(text: str, variables: Mapping[str, str], problems: dict[int, str] | None = None) -> dict[str, str]:

@@ -67,7 +67,7 @@ def _advise_on_missing_variable(project: Project, name: str, needed: str) -> str
     for service, spec in SERVICES.items():
         if any(variable.name == needed for variable in spec.environment):
             return f"add {service} to `services`"
-    return f"set it in your shell or in .env, or write ${{{needed}:-default}} for a default"
+    return f"set it in your shell or in a file of `env_file`, or write ${{{needed}:-default}} for a default"
 
 
 def application_variables(

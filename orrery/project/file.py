@@ -22,8 +22,8 @@ from cluster.deployment.catalog import (
 )
 from orrery.addresses.standard_ports import PortChoice, parse_port_table, parse_ports
 from orrery.configuration.settings import parse_settings
-from orrery.project.env_file import read_env_file
-from orrery.project.expansion import DOTENV, Expander, read_dotenv
+from orrery.project.env_file import DOTENV, read_dotenv, read_env_file
+from orrery.project.expansion import Expander
 from orrery.project.templates import find_references, is_variable_name
 from orrery.supervision import layout
 from plugin.errors import OperatorError
@@ -115,7 +115,7 @@ def load_project(path: Path) -> Project:
 def parse_project(text: str, path: Path = Path(PROJECT_FILE), environment: Mapping[str, str] | None = None) -> Project:
     """Parses the text of the project file at `path`. Raises OperatorError.
 
-    Without the caller's `environment`, it expands no variable and accesses no file.
+    Without the caller's `environment` or the key `env_file`, it expands no variable and accesses no file.
     """
     try:
         document = parse_toml(text.removesuffix("\n") + "\n")  # An error in an unterminated line has no position.
@@ -125,7 +125,7 @@ def parse_project(text: str, path: Path = Path(PROJECT_FILE), environment: Mappi
     project = Project(path, text)
     _reject_unknown_keys(project, (), document, KEYS)
     env_files = _strings(project, ("env_file",), document.get("env_file", []))
-    if environment is not None:
+    if environment is not None and "env_file" in document:
         _load_env_files(project, env_files, environment)
         document = _expand_variables(project, document, environment)
     if "services" in document:
@@ -167,11 +167,11 @@ def _load_env_files(project: Project, names: list[str], environment: Mapping[str
 
 
 def _expand_variables(project: Project, document: dict[str, Any], environment: Mapping[str, str]) -> dict[str, Any]:
-    expander = Expander(project.variables | dict(environment))
+    expander = Expander(project.variables | dict(environment), project.error)
     expanded = {key: expander.expand(value, (key,)) for key, value in document.items()}
     project.variables |= expander.used
     for key_path, name in expander.unset.items():
-        problem = f"{name} is not set, so ${{{name}}} is not replaced; set it in your shell or in {DOTENV}"
+        problem = f"{name} is not set, so this value is not expanded; set it in your shell or in {DOTENV}"
         project.warnings.append(project.describe(key_path, problem))
     return expanded
 

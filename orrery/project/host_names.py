@@ -2,13 +2,11 @@
 
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 
 from orrery.addresses.ports import port_unavailable_reason
 from orrery.addresses.standard_ports import DEFAULT_PORTS, container_ports
-from orrery.project.env_file import parse_env_file
+from orrery.project.env_file import read_dotenv
 from orrery.project.file import Project
-from plugin.errors import OperatorError
 from plugin.local.discovery import PROJECT_FILE
 from plugin.local.state import ClusterState
 
@@ -51,7 +49,7 @@ def describe_unresolved(project: Project, problems: Mapping[str, str]) -> str:
 def _advise(project: Project, name: str, variables: Mapping[str, str]) -> str:
     # The import takes long, and most systems never need it.
     from orrery.init.applications import has_address
-    from orrery.init.compose import Container
+    from orrery.init.container import Container
 
     server = Container(name, host_names=[name])
     users = [variable for variable, value in variables.items() if has_address(variable, value, server)]
@@ -71,10 +69,6 @@ def _local_addresses(project: Project, name: str) -> Iterator[str]:
 
 
 def _application_variables(project: Project) -> dict[str, str]:
-    """Returns the variables of the project's `.env`, the caller and `[env]`. Later ones take precedence."""
-    from orrery.init.compose import read_file
-
-    variables: dict[str, str] = {}
-    with suppress(OperatorError):
-        variables = parse_env_file(read_file(project.path.with_name(".env")), os.environ)
-    return variables | dict(os.environ) | project.env
+    """Returns the variables of `.env`, `env_file`, the caller and `[env]`. Later ones take precedence."""
+    dotenv = read_dotenv(project.path.parent, os.environ)
+    return dotenv | project.loaded | dict(os.environ) | project.env

@@ -60,8 +60,8 @@ def test_the_report_starts_with_the_tasks(capsys):
     assert capsys.readouterr().out.splitlines()[2:] == [
         "To do:",
         "  1. Free the ports: docker compose -f compose.yml stop cache",
-        "  2. Run web on this machine with `orrery run -- COMMAND`, or use `orrery init --override` to stay in compose",
-        "  3. Use `orrery init --override` instead if ui must reach cache: containers cannot reach this cluster",
+        "  2. Run web on this machine with `orrery run -- COMMAND`",
+        "  3. Check whether ui must reach cache: containers cannot reach this cluster",
         "  4. These variables name containers that stay in compose: SEARCH (solr); "
         "publish their ports, and set these variables in [env] with localhost",
         "  5. Add to [env] those variables that you need on the host: LEVEL",
@@ -69,6 +69,7 @@ def test_the_report_starts_with_the_tasks(capsys):
         "  cache  redis on 6379",
         "Still needs compose:",
         "  ui, solr",
+        "Note: with `orrery init --override` instead, the containers stay in compose and reach Orrery",
     ]
 
 
@@ -101,6 +102,19 @@ def test_a_password_keeps_its_variable_its_default_and_its_literal_dollar_signs(
     assert expected <= set(load_project(Path("orrery.toml")).settings)
 
 
+def test_only_a_file_that_reads_variables_gets_env_file_and_escapes():
+    project = convert("services: {db: {image: postgres, environment: {POSTGRES_PASSWORD: 'a$${B}'}}}")
+    assert "env_file" not in project
+    assert project["settings"]["postgres.password"] == "a${B}"
+
+
+def test_an_env_file_with_an_invalid_line_is_not_listed(capsys):
+    write("cache.env", "REDIS_PASSWORD=first\nnot an assignment\n")
+    project = convert("services: {cache: {image: bitnami/redis, env_file: cache.env}}")
+    assert "env_file" not in project
+    assert "Correct cache.env, line 2" in capsys.readouterr().out
+
+
 def test_addresses_in_mounted_files_are_converted_or_reported(capsys):
     write(".env", "DB_HOST=pgsql\nREDIS_HOST=redis\nAPP_ENV=local\n")
     write("config/database.yml", "# host: pgsql\nadapter: pgsql\ndefault:\n  host: pgsql\n")
@@ -123,6 +137,7 @@ def test_addresses_in_mounted_files_are_converted_or_reported(capsys):
         ("cache: {image: redis, ports: [6379:6379]}", True),
         ("mail: {image: axllent/mailpit, ports: [1025:1025]}", False),
         ("cache: {image: redis}, web: {build: ., depends_on: [cache, store]}", False),
+        ("cache: {image: redis, profiles: [a]}, web: {build: ., depends_on: [cache]}", False),
     ],
 )
 def test_the_private_database_of_a_remaining_container_stays(own, is_private, capsys):
@@ -155,6 +170,7 @@ def test_a_built_server_is_replaced_unless_its_dockerfile_changes_it(capsys):
           storage: {image: dxflrs/garage}
     """)
     assert project["services"] == ["postgres", "mail"]
+    assert project["hosts"]["catcher"] == {"smtp": 1025}
     assert project["create"]["databases"] == [{"name": "shop", "init": ["db/schema.sql"]}]
     assert project["settings"]["postgres.parameters"] == ["fsync=off"]
     report = capsys.readouterr().out

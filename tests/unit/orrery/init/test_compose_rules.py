@@ -94,14 +94,33 @@ def test_a_later_file_redefines_a_secret(source, password):
 
 def test_mistakes_for_which_compose_rejects_a_project_are_the_first_tasks(capsys):
     write(".env", 'A=1\nPASSWORD="hunter2\nnot an assignment\n')
-    convert("services:\n  cache:\n    image: redis\n    prots: [6380:6379]\n    command: --port\xa06380\n")
-    assert capsys.readouterr().out.splitlines()[2:7] == [
+    convert("services:\n  cache:\n    image: redis\n    prots: [6380:6379]\n")
+    assert capsys.readouterr().out.splitlines()[2:6] == [
         "To do:",
         "  1. Correct .env, line 2: the value of PASSWORD has no closing quote, or has text after it",
         "  2. Correct .env, line 3: expected NAME=VALUE, or a comment that starts with #",
         "  3. Correct compose.yml, line 4: unknown key prots; did you mean ports?",
-        "  4. Correct compose.yml, line 5: a no-break space does not separate arguments",
     ]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "name: '${'\nservices: {cache: {image: redis}}",
+        "secrets: [a]\nservices: {cache: {image: redis}}",
+        "services: {cache: {image: redis, configs: {a: b}}}",
+        "services: {cache: {image: redis}, web: {build: {args: {A: [b]}}}}",
+    ],
+)
+def test_a_mistake_in_a_key_that_release_0_5_did_not_read_is_a_task(text, capsys):
+    assert convert(text)["services"] == ["redis"]
+    assert "1. Correct compose.yml, line 1: " in capsys.readouterr().out
+
+
+def test_an_invalid_default_override_file_is_a_task(capsys):
+    write("compose.override.yml", "services: [a]")
+    assert convert("services: {cache: {image: redis}}")["services"] == ["redis"]
+    assert "line 1: `services` must be a mapping; only compose.yml was read" in capsys.readouterr().out
 
 
 def install_compose(config):

@@ -1,5 +1,7 @@
 """`orrery init` writes the replaced containers' names into `[hosts]`."""
 
+from pathlib import Path
+
 from tests.unit.orrery.init.compose_files import convert
 
 
@@ -27,10 +29,8 @@ def test_a_name_is_omitted_if_the_application_listens_on_its_port(capsys):
     assert "its name will not resolve, because web also uses port 9000" in capsys.readouterr().out
 
 
-def test_a_built_mail_catcher_is_recognized_by_its_name():
-    project = convert("""
-        services:
-          maildev: {build: {dockerfile: maildev.Dockerfile}, ports: ["1025:1025"]}
-          mailpit: {build: ., volumes: [".:/src"]}
-    """)
-    assert project["hosts"] == {"maildev": {"smtp": 1025}}
+def test_a_workflow_gets_names_only_if_a_job_runs_in_a_container():
+    workflow = "on: push\njobs:\n  test:\n    services: {cache: {image: redis}}\n"
+    assert "hosts" not in convert(workflow)
+    Path("orrery.toml").unlink()
+    assert convert(workflow + "    container: node\n")["hosts"] == {"cache": {"redis": 6379}}

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 import pytest
 
 from orrery.project.environment import application_variables
-from orrery.project.expansion import Expander, escape_references
 from orrery.project.file import parse_project
 from orrery.project.options import check_project
 from plugin.errors import OperatorError
@@ -19,17 +18,30 @@ def test_the_shell_precedes_env_file_which_precedes_dotenv(tmp_path):
         env_file = ["app.env"]
         ports = { redis = "${PORT}", s3 = "${S3_PORT:-9001}" }
         create = { buckets = ["${BUCKET}"], commands = ["echo ${BUCKET}"] }
-        settings = { "cache.password" = "${PASSWORD}$x$$" }
+        settings = { "cache.password" = "${PASSWORD}$$x" }
     """
     project = parse_project(text, tmp_path / "orrery.toml", {"PORT": "6380"})
     assert project.ports == {"redis": [6380], "s3": [9001]}
     assert [resource.name for resource in project.resources.values()] == ["photos"]
-    assert (project.commands, project.settings) == (["echo ${BUCKET}"], ["cache.password=listed$x$$"])
+    assert (project.commands, project.settings) == (["echo ${BUCKET}"], ["cache.password=listed$x"])
 
 
-@pytest.mark.parametrize("text", ["${A}", "$${A}", "$$", "$A", "${A:-b}${", "${aws:username}"])
-def test_an_escaped_value_expands_to_itself(text):
-    assert Expander({"A": "a"}).expand(escape_references(text), ("settings",)) == text
+def test_a_file_without_env_file_keeps_the_meaning_that_it_had_in_release_0_5(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "environ", {"A": "shell"})
+    (tmp_path / ".env").write_text("LEVEL=dotenv\n")
+    text = """
+        settings = { "cache.password" = "${A}$${A}${B:-b}${C}$x" }
+        env = { LOG_LEVEL = "${LEVEL:-info}" }
+    """
+    project = parse_project(text, tmp_path / "orrery.toml", os.environ)
+    assert project.settings == ["cache.password=${A}$${A}${B:-b}${C}$x"]
+    assert project.warnings == []
+    assert application_variables(None, SimpleNamespace(services=["cache"]), project, {}) == {"LOG_LEVEL": "info"}
+
+
+def test_a_dollar_sign_without_an_escape_is_rejected_with_its_line(tmp_path):
+    with pytest.raises(OperatorError, match=r"line 2: write .* \$\$ for a dollar sign"):
+        parse_project('env_file = []\nsettings = { "cache.password" = "a$b" }', tmp_path / "orrery.toml", {})
 
 
 def test_a_missing_variable_or_file_gets_a_warning_with_its_line(tmp_path, capsys):

@@ -4,17 +4,15 @@ import json
 import os
 import shutil
 import socket
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from orrery.addresses.port_ranges import reserve_ports
 from orrery.project.private_hosts import SYSTEM_HOSTS, format_hosts
 from orrery.testing.standby import _services_to_start
 from plugin.local.state import ClusterState, NodeState
-from tests.unit.free_ports import free_port
+from tests.unit.free_ports import free_block, free_port
 from tests.unit.orrery.project.test_run import ORRERY, run
 from tests.unit.orrery.project.test_run import temporary as temporary
 
@@ -25,16 +23,17 @@ def call(host, port, command):
         connection.sendall(f"{command}\\r\\n".encode())
         return lines.readline().strip()
 """
+HAS_UTIL_LINUX = bool(shutil.which("unshare") and shutil.which("setpriv"))
 
 
-def can_mount():
-    if sys.platform != "linux" or not shutil.which("unshare"):
+def can_unshare(*options):
+    if not HAS_UTIL_LINUX:
         return False
-    options = ["--mount"] if os.geteuid() == 0 else ["--map-root-user", "--mount"]
-    return subprocess.run(["unshare", *options, "true"], capture_output=True, check=False).returncode == 0
+    as_root = [] if os.geteuid() == 0 else ["--map-root-user"]
+    return run("unshare", *as_root, *options, "true").returncode == 0
 
 
-needs_namespaces = pytest.mark.skipif(not can_mount(), reason="mount namespaces are not available")
+needs_namespaces = pytest.mark.skipif(not can_unshare("--mount"), reason="mount namespaces are not available")
 
 
 def run_script(source, *options):
@@ -94,7 +93,8 @@ def test_a_name_with_an_unavailable_port_is_left_out():
         hosts = {{ taken-cache = {{ redis = {port} }}, free-cache = {{ redis = {free_port()} }} }}
     """)
     # The port base determines the addresses, so the first host's can be occupied without listening on all addresses.
-    with reserve_ports("127.0.0.1", 1000) as base, socket.create_server((f"127.{base // 256}.{base % 256}.1", port)):
+    base = free_block()
+    with socket.create_server((f"127.{base // 256}.{base % 256}.1", port)):
         result = run_script(f"print(open('{SYSTEM_HOSTS}').read())", f"--port-base={base}")
     assert f"because port {port} is taken" in result.stderr
     assert "  taken-cache: in any configuration file that has this name, use the redis address of" in result.stderr
@@ -103,7 +103,7 @@ def test_a_name_with_an_unavailable_port_is_left_out():
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.platform == "linux" and not shutil.which("setpriv"), reason="setpriv not found")
+@pytest.mark.skipif(sys.platform == "linux" and not HAS_UTIL_LINUX, reason="unshare or setpriv not found")
 def test_without_namespaces_the_warning_names_the_variables():
     port = free_port()
     Path("orrery.toml").write_text(f"""
@@ -114,7 +114,7 @@ def test_without_namespaces_the_warning_names_the_variables():
     """)
     Path(".env").write_text("CACHE_DRIVER=redis\nCACHE_HOST=redis\nQUEUE_HOST=redis\n")
     without_privilege = []
-    if can_mount():
+    if can_unshare("--mount"):
         as_root = [] if os.geteuid() == 0 else ["unshare", "--map-root-user"]
         without_privilege = [*as_root, "setpriv", "--bounding-set=-sys_admin", "--inh-caps=-sys_admin"]
     result = run(*without_privilege, *ORRERY, "run", "--", "echo", "ran")
@@ -125,6 +125,7 @@ def test_without_namespaces_the_warning_names_the_variables():
 
 @pytest.mark.slow
 @needs_namespaces
+@pytest.mark.skipif(not can_unshare("--net"), reason="network namespaces are not available")
 def test_each_job_of_an_exploration_reaches_its_own_cluster(monkeypatch):
     port = free_port()
     ports = f"{{ redis = {free_port()} }}"
