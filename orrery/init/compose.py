@@ -175,9 +175,10 @@ class _ComposeFile:
             raise self._error(others[0], "this is not a compose file or a workflow: it has no `services` or `jobs`")
 
     def project_name(self) -> str:
+        name = ""
         with self._report_error():
-            return self._field(Node(1, self._sections), "name")
-        return ""
+            name = self._field(Node(1, self._sections), "name")
+        return name
 
     @contextmanager
     def _report_error(self) -> Iterator[None]:
