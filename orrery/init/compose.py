@@ -175,10 +175,11 @@ class _ComposeFile:
             raise self._error(others[0], "this is not a compose file or a workflow: it has no `services` or `jobs`")
 
     def project_name(self) -> str:
-        name = ""
-        with self._report_error():
-            name = self._field(Node(1, self._sections), "name")
-        return name
+        try:
+            return self._field(Node(1, self._sections), "name")
+        except OperatorError as error:  # See `_report_error`.
+            self._project.problems.append(str(error))
+            return ""
 
     @contextmanager
     def _report_error(self) -> Iterator[None]:
