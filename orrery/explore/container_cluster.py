@@ -21,13 +21,13 @@ class ContainerCluster(JobCluster):
 
     def __init__(self, on_wait: Callable[[], None]) -> None:
         """`on_wait` is called periodically while the other services start, and may raise an exception."""
-        super().__init__()
+        super().__init__(str(MOUNTED_PROJECT.parent))
         self._on_wait = on_wait
 
     def start(self, options: Mapping[str, Any]) -> None:
         """Starts the cluster, and waits for the application's container, which starts after any migrations."""
         cluster_options = {name: value for name, value in options.items() if name != "container"}
-        super().start(cluster_options | {"project_dir": str(MOUNTED_PROJECT.parent), "has_public_ports": True})
+        super().start(cluster_options | {"has_public_ports": True})
         READY_FILE.touch()
         self._application = self._wait_for_application(options["container"])
         self.request("save_starting_state", {})

@@ -46,9 +46,9 @@ class ClockUnavailable(OperatorError):
 class JobCluster:
     """A cluster that one thread uses. Its methods raise OperatorError."""
 
-    def __init__(self) -> None:
+    def __init__(self, project_dir: str = ".") -> None:
         self._log = tempfile.TemporaryFile()  # noqa: SIM115 - `close` closes it
-        self._controller = ControllerProcess(self._log)
+        self._controller = ControllerProcess(self._log, project_dir)
         self.environment: dict[str, str] = {}
         self._is_fresh = True
         """Whether the cluster is still in its starting state, so that the first `reset` can be skipped."""
@@ -67,6 +67,10 @@ class JobCluster:
     @property
     def data_dir(self) -> str:
         return self._controller.data_dir
+
+    @property
+    def hosts_warning(self) -> str:
+        return self._controller.hosts_warning
 
     @property
     def has_standard_ports(self) -> bool:

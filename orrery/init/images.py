@@ -9,7 +9,7 @@ from itertools import pairwise
 from pathlib import PurePosixPath
 
 from orrery.init import postgres
-from orrery.init.compose import Container, read_file
+from orrery.init.container import Container, read_file
 from orrery.init.draft import NotReplaceable, Replacement, Task, listed_origins
 from orrery.init.emulators import replace_aws_emulator
 from orrery.init.kafka import replace_kafka

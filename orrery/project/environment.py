@@ -67,7 +67,7 @@ def _advise_on_missing_variable(project: Project, name: str, needed: str) -> str
     for service, spec in SERVICES.items():
         if any(variable.name == needed for variable in spec.environment):
             return f"add {service} to `services`"
-    return f"set it in your shell or in .env, or write ${{{needed}:-default}} for a default"
+    return f"set it in your shell or in a file of `env_file`, or write ${{{needed}:-default}} for a default"
 
 
 def application_variables(
@@ -203,7 +203,8 @@ def command_environment(
     if any(name.lower() in _PROXY_VARIABLES for name in environment):
         no_proxy = environment.get("no_proxy") or environment.get("NO_PROXY")
         if no_proxy != "*":
-            hosts = filter(None, (no_proxy, "localhost", "127.0.0.1", state.host))
+            names = project.hosts if project and state.container_ports else ()
+            hosts = filter(None, (no_proxy, "localhost", "127.0.0.1", state.host, *names))
             no_proxy = ",".join(dict.fromkeys(hosts))
         environment["no_proxy"] = no_proxy
         environment["NO_PROXY"] = no_proxy

@@ -86,6 +86,8 @@ class ClusterState:
     """Whether the standard ports listen on all interfaces, as in a container. The nodes' own ports never do."""
     public_console_port: int = 0
     """With `ports_are_public`, the port on which the console listens on all interfaces, or 0."""
+    container_ports: dict[str, dict[str, list[int]]] = field(default_factory=dict)
+    """The ports of the project's `[hosts]`, by loopback address and then by name. Only a temporary cluster has any."""
     is_temporary: bool = False
     """Whether the cluster belongs to `orrery run`, `orrery explore` or the fixtures, which delete it."""
     proxies_http: bool = False
