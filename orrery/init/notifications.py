@@ -14,6 +14,7 @@ MESSAGES_MAX = 20_000
 _PRIVILEGED_PORTS = range(1024)
 _RELAY_SETTING = re.compile(r"RELAY|OUTGOING|MP_SMTP_FORWARD", re.IGNORECASE)
 _ACCEPTS_ANY_LOGIN = ("MP_SMTP_AUTH_ACCEPT_ANY", "MP_SMTP_AUTH_ALLOW_INSECURE")
+_MAILPIT_AUTH_OPTION = re.compile(r"--smtp-auth-accept-any(?:=true|=1)?|--smtp-auth-file(?:=.+)?")
 _MAILPIT_FEATURES = re.compile(
     r"MP_(?:(?:SMTP|UI)_(?:REQUIRE_)?(?:START)?TLS\w*|WEBROOT|WEBHOOK_URL|TAG\w*|ENABLE_CHAOS|CHAOS_TRIGGERS|MAX_AGE)"
 )
@@ -30,7 +31,7 @@ class Listener(NamedTuple):
 
     def find_port(self, container: Container, *, is_old: bool) -> int:
         """Returns the configured port in the container, or else the default that it publishes."""
-        words = [word for command in simple_commands(container, "server") for word in command]
+        words = _command_words(container)
         addresses = [option(words, name) for name in self.options]
         addresses.append(container.environment.get(self.variable, ""))
         for address in addresses:
@@ -52,6 +53,7 @@ class MailCatcher:
     http: Listener
     old_images: str = "(?!)"
     """A pattern for the images that have the older ports. The default never matches."""
+    offers_auth: Callable[[Container], bool] = lambda _: True
 
     def __call__(self, container: Container) -> Replacement:
         """Returns the replacement of a container that runs this server."""
@@ -63,6 +65,8 @@ class MailCatcher:
         if web_ports or self is MAILPIT:
             result.ports["mail"] = web_ports
             result.container_ports["mail"] = http
+        if not self.offers_auth(container):
+            result.settings["notifications.mail.offers_auth"] = False
         if self is MAILPIT:
             _convert_mailpit(container, result)
         else:
@@ -71,10 +75,30 @@ class MailCatcher:
         return result
 
 
+def _command_words(container: Container) -> list[str]:
+    return [word for command in simple_commands(container, "server") for word in command]
+
+
+def _mailpit_offers_auth(container: Container) -> bool:
+    environment = container.environment
+    accepts_any = environment.get("MP_SMTP_AUTH_ACCEPT_ANY", "").lower() in ("1", "true", "yes")
+    has_passwords = bool(environment.get("MP_SMTP_AUTH") or environment.get("MP_SMTP_AUTH_FILE"))
+    has_option = any(map(_MAILPIT_AUTH_OPTION.fullmatch, _command_words(container)))
+    return accepts_any or has_passwords or has_option
+
+
+def _maildev_offers_auth(container: Container) -> bool:
+    words = _command_words(container)
+    user = option(words, "--incoming-user") or container.environment.get("MAILDEV_INCOMING_USER")
+    password = option(words, "--incoming-pass") or container.environment.get("MAILDEV_INCOMING_PASS")
+    return bool(user and password)
+
+
 MAILPIT = MailCatcher(
     "Mailpit",
     Listener([1025], "MP_SMTP_BIND_ADDR", ["--smtp", "-s"]),
     Listener([8025], "MP_UI_BIND_ADDR", ["--listen", "-l"]),
+    offers_auth=_mailpit_offers_auth,
 )
 MAIL_CATCHERS: dict[str, Callable[[Container], Replacement]] = {
     "mailpit": MAILPIT,
@@ -88,9 +112,13 @@ MAIL_CATCHERS: dict[str, Callable[[Container], Replacement]] = {
         Listener([1025, 25], "MAILDEV_SMTP_PORT", ["--smtp", "-s"]),
         Listener([1080, 80], "MAILDEV_WEB_PORT", ["--web", "-w"]),
         r"djfarrelly/|minidocks/|maildev:[01]\.",
+        offers_auth=_maildev_offers_auth,
     ),
     "mailcatcher": MailCatcher(
-        "MailCatcher", Listener([1025, 25], "", ["--smtp-port"]), Listener([1080, 80], "", ["--http-port"])
+        "MailCatcher",
+        Listener([1025, 25], "", ["--smtp-port"]),
+        Listener([1080, 80], "", ["--http-port"]),
+        offers_auth=lambda _: False,
     ),
     "smtp4dev": MailCatcher("smtp4dev", Listener([25], "ServerOptions__Port", ["--smtpport"]), Listener([80])),
     "inbucket": MailCatcher("Inbucket", Listener([2500], "INBUCKET_SMTP_ADDR"), Listener([9000], "INBUCKET_WEB_ADDR")),
@@ -100,7 +128,7 @@ MAIL_CATCHERS: dict[str, Callable[[Container], Replacement]] = {
 
 def _convert_mailpit(container: Container, into: Replacement) -> None:
     into.converted += _ACCEPTS_ANY_LOGIN
-    words = [word for command in simple_commands(container, "server") for word in command]
+    words = _command_words(container)
     limit = option(words, "--max") or container.environment.get("MP_MAX_MESSAGES", "")
     if re.fullmatch(r"[0-9]{1,9}", limit):
         messages_max = int(limit)

@@ -16,6 +16,9 @@ class MailSection(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     """The number of messages above which the inbox evicts the oldest."""
     bytes_max: Annotated[int, Meta(ge=MESSAGE_BYTES_MAX)] = 512 << 20
     """The total size of the messages above which the inbox evicts the oldest."""
+    offers_auth: bool = True
+    """Whether the reply to EHLO lists AUTH in a cluster without users. If it does, Nodemailer fails with an empty user
+    name. The command is accepted in either case."""
     certificate_file: str = ""
     """PEM file with a certificate that the SMTP port offers through STARTTLS in a cluster without TLS. Most clients
     must be configured to trust it. Empty: such a cluster does not offer STARTTLS."""

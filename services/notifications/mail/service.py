@@ -48,7 +48,15 @@ class MailService(Collector):
         net = process.runtime.net
         tls = self._tls_context()
         self._smtp = SmtpPort(
-            net, self._smtp_listen, pipeline, self.inbox, budget, _new_session, tls, requires_tls=is_secure
+            net,
+            self._smtp_listen,
+            pipeline,
+            self.inbox,
+            budget,
+            _new_session,
+            tls,
+            requires_tls=is_secure,
+            offers_auth=self._config.offers_auth or process.users is not None,
         )
         process.ports.append(self._smtp)
         api = MailpitApi(pipeline, self.inbox, budget, process.is_ready, self._statistics)

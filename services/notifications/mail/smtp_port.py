@@ -81,6 +81,7 @@ class SmtpPort:
         tls: ssl.SSLContext | None = None,
         *,
         requires_tls: bool = False,
+        offers_auth: bool = True,
     ) -> None:
         """Creates the port. With `tls`, it offers STARTTLS."""
         self._net = net
@@ -91,6 +92,7 @@ class SmtpPort:
         self.budget = budget
         self.tls = tls
         self.requires_tls = requires_tls
+        self.offers_auth = offers_auth
         protocol = pipeline.protocol("smtp")
         protocol.fault_support = SmtpFaultSupport()
         self.operations = {name: protocol.operation(name) for name in (*OTHER_COMMANDS, UNKNOWN)}

@@ -12,7 +12,7 @@ from functools import partial, wraps
 from io import BytesIO
 from typing import TYPE_CHECKING, NamedTuple, cast
 
-from aiosmtpd.smtp import SMTP, AuthResult, Envelope, Session, TLSSetupException, syntax
+from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session, TLSSetupException, syntax
 
 from cluster.pipeline import AccessDenied, ClientRequest
 from cluster.pipeline.caller import DenialReason
@@ -80,6 +80,7 @@ class SmtpSession(SMTP):
 
     def __init__(self, port: "SmtpPort") -> None:
         self.command_size_limits = _CommandLimits()
+        has_users = port.pipeline.authenticator is not None
         super().__init__(
             self,
             data_size_limit=MESSAGE_BYTES_MAX,
@@ -90,6 +91,7 @@ class SmtpSession(SMTP):
             require_starttls=port.requires_tls,
             timeout=IDLE_S_MAX,
             auth_require_tls=port.requires_tls,
+            auth_exclude_mechanism=["CRAM-MD5"] if has_users else [],  # A stored password hash cannot verify it.
             authenticator=lambda *arguments: AuthResult(success=True, auth_data=arguments[-1]),
             loop=asyncio.get_running_loop(),
         )
@@ -186,6 +188,14 @@ class SmtpSession(SMTP):
     @syntax("EHLO [hostname]")
     async def smtp_EHLO(self, hostname: str) -> None:
         await super().smtp_EHLO(hostname or "unknown")
+
+    async def handle_EHLO(
+        self, _: SMTP, session: Session, envelope: Envelope, name: str, lines: list[str]
+    ) -> list[str]:
+        session.host_name = name
+        if self._port.offers_auth:
+            return lines
+        return [line for line in lines if not line.startswith("250-AUTH")]
 
     @syntax("STARTTLS", when="tls_context")
     async def smtp_STARTTLS(self, arg: str) -> None:
@@ -291,6 +301,18 @@ class SmtpSession(SMTP):
 
     async def auth_LOGIN(self, _: object, args: list[str]) -> AuthResult:
         return await self._log_in(super().auth_LOGIN(self, args))
+
+    async def auth_CRAM__MD5(self, _: object, args: list[str]) -> AuthResult:
+        return await self._log_in(self._exchange_digest())
+
+    async def _exchange_digest(self) -> AuthResult:
+        """Performs the exchange of RFC 2195. Only a cluster without users offers it, so any digest is accepted."""
+        nonce = self._port.inbox.random.bytes(8).hex()
+        response = await self.challenge_auth(f"<{nonce}@{self.hostname}>")
+        if not isinstance(response, bytes):  # The library has sent the error reply.
+            return AuthResult(success=False)
+        name, _, digest = response.rpartition(b" ")
+        return AuthResult(success=True, auth_data=LoginPassword(name, digest))
 
     async def _log_in(self, exchange: Awaitable[AuthResult]) -> AuthResult:
         """Verifies the credentials of an exchange. The library stores the result's data in its session."""

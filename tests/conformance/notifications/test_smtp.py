@@ -29,8 +29,19 @@ def converse(mail, script):
 def test_extensions(mail):
     with mail.smtp() as smtp:
         smtp.ehlo()
-    features = {"size": "26214400", "8bitmime": "", "smtputf8": "", "auth": " LOGIN PLAIN", "help": ""}
+    features = {"size": "26214400", "8bitmime": "", "smtputf8": "", "auth": " CRAM-MD5 LOGIN PLAIN", "help": ""}
     assert smtp.esmtp_features == features
+
+
+def test_cram_md5_accepts_any_password_and_records_the_user(mail):
+    recipient = new_address()
+    with mail.smtp() as smtp:
+        smtp.ehlo()
+        smtp.user, smtp.password = "ann lee", "any"
+        smtp.auth("CRAM-MD5", smtp.auth_cram_md5)
+        smtp.sendmail("a@example.test", [recipient], MESSAGE)
+    assert mail.get("message/latest", query=f"bcc:{recipient}")["Username"] == "ann lee"
+    assert converse(mail, b"EHLO a\r\nAUTH CRAM-MD5\r\n*\r\nAUTH CRAM-MD5\r\n!\r\n") == [250, 334, 501, 334, 501]
 
 
 @pytest.mark.parametrize(

@@ -26,6 +26,25 @@ def test_mail_catchers(container, ports, note, capsys):
     assert note in capsys.readouterr().out
 
 
+@pytest.mark.parametrize(
+    ("container", "offers_auth"),
+    [
+        ("image: maildev/maildev:2.0.5", False),
+        ("image: maildev/maildev, environment: {MAILDEV_INCOMING_USER: a, MAILDEV_INCOMING_PASS: ''}", False),
+        ("image: maildev/maildev, environment: {MAILDEV_INCOMING_USER: a}, command: --incoming-pass b", True),
+        ("image: axllent/mailpit", False),
+        ("image: axllent/mailpit, environment: {MP_SMTP_AUTH_ACCEPT_ANY: 0}", False),
+        ("image: axllent/mailpit, environment: {MP_SMTP_AUTH: 'a:b'}", True),
+        ("image: axllent/mailpit, command: --smtp-auth-accept-any", True),
+        ("image: dockage/mailcatcher", False),
+        ("image: mailhog/mailhog", True),
+    ],
+)
+def test_auth_is_offered_if_the_catcher_offers_it(container, offers_auth):
+    project = convert(f"services: {{mail: {{{container}}}}}")
+    assert project.get("settings", {}).get("notifications.mail.offers_auth", True) is offers_auth
+
+
 def test_an_application_gets_the_addresses_of_its_mailpit(capsys):
     project = convert("""
         services:
