@@ -124,6 +124,12 @@ def is_localstack_host(host: str) -> bool:
     return f".{host}".endswith(f".{LOCALSTACK_DOMAIN}")
 
 
+def is_localstack_inbox_route(target: str) -> bool:
+    """Returns whether a target is one of LocalStack's routes for the mail and the SMS messages that were sent."""
+    path, _, _ = target.partition("?")
+    return path.removesuffix("/") in ("/_aws/ses", "/_aws/sns/sms-messages")
+
+
 def localstack_bucket(host: str) -> str:
     """Returns the bucket in a lower-case host of the form BUCKET.s3.localhost.localstack.cloud, or an empty string."""
     match = _match_localstack_host(host)

@@ -18,6 +18,7 @@ from cluster.aws.classifier import (
     find_api,
     find_api_of_operation,
     find_protocol,
+    is_localstack_inbox_route,
     is_query_request,
     signed_api,
 )
@@ -146,6 +147,8 @@ class AwsEndpoint:
         if self._own_scope in headers.get("authorization", ""):
             return self._serve_own(http)
         api = find_api(http.method, http.target, headers.get, http.body)
+        if not api and self._process.dev.enabled and is_localstack_inbox_route(http.target):
+            api = "ses"
         is_own = api in self._local_apis and not _is_unsigned_sts(api, http)
         return self._serve_own(http) if is_own else self._serve_foreign(api, http)
 

@@ -17,7 +17,7 @@ def unsupported_api(api: str) -> AwsError:
 
 def localstack_path() -> AwsError:
     """Returns the error for one of LocalStack's own SQS routes."""
-    message = "Orrery does not provide LocalStack's routes under /_aws/. The request had no effect."
+    message = "Orrery does not provide LocalStack's routes under /_aws/sqs/. The request had no effect."
     return AwsError("UnsupportedOperation", message)
 
 

@@ -54,6 +54,7 @@ class MailCatcher:
     old_images: str = "(?!)"
     """A pattern for the images that have the older ports. The default never matches."""
     offers_auth: Callable[[Container], bool] = lambda _: True
+    is_api_served: bool = False
 
     def __call__(self, container: Container) -> Replacement:
         """Returns the replacement of a container that runs this server."""
@@ -62,14 +63,17 @@ class MailCatcher:
         http = self.http.find_port(container, is_old=is_old)
         result = Replacement(["mail"], {"smtp": container.published(smtp)}, {"smtp": smtp})
         web_ports = [port for port in container.published(http) if port not in _PRIVILEGED_PORTS]
-        if web_ports or self is MAILPIT:
+        is_port_needed = self.is_api_served and http not in _PRIVILEGED_PORTS  # Other containers may call the API.
+        if web_ports or is_port_needed or self is MAILPIT:
             result.ports["mail"] = web_ports
             result.container_ports["mail"] = http
         if not self.offers_auth(container):
             result.settings["notifications.mail.offers_auth"] = False
         if self is MAILPIT:
             _convert_mailpit(container, result)
-        else:
+        if self is MAILHOG:
+            result.settings["notifications.mail.lists_as_mailhog"] = True
+        if not self.is_api_served:
             result.notes.append(f"{self.name}'s HTTP API is not served, so tests that read mail need Mailpit's API")
         result.notes += _describe_differences(container, result, self.name)
         return result
@@ -99,20 +103,24 @@ MAILPIT = MailCatcher(
     Listener([1025], "MP_SMTP_BIND_ADDR", ["--smtp", "-s"]),
     Listener([8025], "MP_UI_BIND_ADDR", ["--listen", "-l"]),
     offers_auth=_mailpit_offers_auth,
+    is_api_served=True,
+)
+MAILHOG = MailCatcher(
+    "MailHog",
+    Listener([1025], "MH_SMTP_BIND_ADDR", ["-smtp-bind-addr"]),
+    Listener([8025], "MH_API_BIND_ADDR", ["-api-bind-addr"]),
+    is_api_served=True,
 )
 MAIL_CATCHERS: dict[str, Callable[[Container], Replacement]] = {
     "mailpit": MAILPIT,
-    "mailhog": MailCatcher(
-        "MailHog",
-        Listener([1025], "MH_SMTP_BIND_ADDR", ["-smtp-bind-addr"]),
-        Listener([8025], "MH_API_BIND_ADDR", ["-api-bind-addr"]),
-    ),
+    "mailhog": MAILHOG,
     "maildev": MailCatcher(
         "MailDev",
         Listener([1025, 25], "MAILDEV_SMTP_PORT", ["--smtp", "-s"]),
         Listener([1080, 80], "MAILDEV_WEB_PORT", ["--web", "-w"]),
         r"djfarrelly/|minidocks/|maildev:[01]\.",
         offers_auth=_maildev_offers_auth,
+        is_api_served=True,
     ),
     "mailcatcher": MailCatcher(
         "MailCatcher",

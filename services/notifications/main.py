@@ -6,7 +6,7 @@ from ipaddress import ip_network
 from prometheus_client import Counter, Gauge
 
 from cluster.aws.authentication import AwsAuthenticator
-from cluster.aws.classifier import find_api
+from cluster.aws.classifier import find_api, is_localstack_inbox_route
 from cluster.aws.endpoint import BODY_BYTES_MAX, AwsEndpoint
 from cluster.delivery import TargetSender
 from cluster.jobs import spawn_job
@@ -23,6 +23,8 @@ from services.notifications.api.admin import NotificationsApi
 from services.notifications.api.sns import REQUEST_BYTES_MAX, SnsApi
 from services.notifications.config import NotificationsConfig
 from services.notifications.mail.config import IDLE_LOG_BYTES_MAX
+from services.notifications.mail.localstack import LocalStackApi
+from services.notifications.mail.routes import MessageReader
 from services.notifications.mail.service import MailService
 from services.notifications.permissions import PERMISSIONS
 from services.notifications.ses.api import SesApi
@@ -89,6 +91,7 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         authenticator = AwsAuthenticator(process, self.config.aws)
         self._sns = SnsApi(process.pipeline, authenticator, self.store)
         self._ses = SesApi(process.pipeline, authenticator, runtime.random, self.mail.inbox, runtime.clock)
+        self._localstack = LocalStackApi(process.pipeline, MessageReader(self.mail.inbox, process.budget))
         endpoint = AwsEndpoint(process, self.config, self.name, self._sns, AWS_LIMITS, handler=self._serve_aws)
         endpoint.listen(self.config.notifications.sns_listen)
         for name, description, read in (
@@ -122,6 +125,8 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         return self.process.users is None or await self.process.users.replica.is_current()
 
     def _serve_aws(self, http: Request) -> Awaitable[Response]:
+        if self.process.dev.enabled and is_localstack_inbox_route(http.target):
+            return self._localstack(http)
         api = find_api(http.method, http.target, http.headers.get, http.body)
         if api == "ses" or http.target.startswith(V2_PREFIX):
             return self._ses(http)

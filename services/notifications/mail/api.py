@@ -2,11 +2,9 @@
 
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import chain
 from typing import Annotated, TypeVar
-from urllib.parse import parse_qsl
 
 import msgspec
 from msgspec.structs import replace
@@ -14,15 +12,27 @@ from msgspec.structs import replace
 from cluster.pipeline import Pipeline
 from cluster.pipeline.core import HEALTH
 from cluster.pipeline.http_api import HttpRequest
-from cluster.pipeline.permissions import ANY_CLIENT, PUBLIC, READ, READ_WRITE, WRITE
-from cluster.pipeline.rest import Parameters, RestDispatcher, RouteHandler
-from cluster.replica import ReplicaError
+from cluster.pipeline.permissions import PUBLIC, WRITE
+from cluster.pipeline.rest import RouteHandler
 from cluster.version import VERSION
-from net.http import HttpError, HttpLimits, Response
+from net.http import HttpError, HttpLimits, Request, Response
 from net.rpc.response_budget import ResponseBudget
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.pacing import CooperativeYielder
+from services.notifications.mail import content, mime
 from services.notifications.mail.inbox import Inbox
+from services.notifications.mail.inbox_page import inbox_page
+from services.notifications.mail.maildev import MailDevRoutes
+from services.notifications.mail.mailhog import MailHogRoutes
+from services.notifications.mail.routes import (
+    READ_COPIES,
+    InboxDispatcher,
+    MessageReader,
+    json_response,
+    number_in,
+    query_of,
+    received_at,
+)
 from services.notifications.mail.search import Term, parse_query
 from services.notifications.mail.state import Address
 from services.notifications.permissions import INBOX
@@ -31,26 +41,12 @@ LIMITS = HttpLimits(body_bytes_max=4 << 20, buffered_bytes_max=32 << 20)
 JSON_ITEMS_MAX = 50_000
 PAGE_MESSAGES = 50
 LIST_CHUNK_BYTES = 64 << 10
-READ_COPIES = 3
-"""The memory for reading a message, as a multiple of its size."""
 _USER_CHARACTERS_MAX = 256
 _ERROR_CHARACTERS_MAX = 500
-_NUMBER_DIGITS_MAX = 18
-SANDBOX_HEADERS = (
-    (
-        "content-security-policy",
-        "sandbox allow-popups allow-popups-to-escape-sandbox; default-src 'none'; img-src data:; font-src data:; "
-        "style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'",
-    ),
-    ("x-content-type-options", "nosniff"),
-    ("x-dns-prefetch-control", "off"),
-    ("referrer-policy", "no-referrer"),
-    ("cache-control", "no-store"),
-)
 
 T = TypeVar("T")
 _Fields = Annotated[dict[str, msgspec.Raw], msgspec.Meta(max_length=100)]
-_EPOCH = datetime.fromtimestamp(0, UTC)
+_MAILDEV_3_PATHS = ("/api/email", "/api/healthz")
 _OK = Response(200, b"ok")
 
 
@@ -70,8 +66,8 @@ class _ReservationTooSmall(Exception):
         self.needed_bytes = needed_bytes
 
 
-class MailpitApi(RestDispatcher):
-    """The routes of the API. Errors are plain text."""
+class MailpitApi(InboxDispatcher):
+    """The routes of the mail port: those of Mailpit, and those of MailHog and MailDev."""
 
     def __init__(
         self,
@@ -80,16 +76,20 @@ class MailpitApi(RestDispatcher):
         budget: ResponseBudget,
         is_ready: Callable[[], bool],
         statistics: Callable[[], Mapping[str, int]],
+        *,
+        lists_as_mailhog: bool = False,
     ) -> None:
-        super().__init__(pipeline.protocol("mailpit"), ANY_CLIENT)
+        super().__init__(pipeline)
         self._inbox = inbox
         self._budget = budget
         self._is_ready = is_ready
         self._statistics = statistics
-        read = READ.on(lambda _: None, INBOX)
-        write = READ_WRITE.on(lambda _: None, INBOX)
+        self._lists_as_mailhog = lists_as_mailhog
+        reader = MessageReader(inbox, budget)
+        self._mailhog = MailHogRoutes(reader)
+        maildev = MailDevRoutes(reader, partial(self._read, view="html", marks_as_read=False))
         routes: list[tuple[str, str, RouteHandler]] = [
-            ("GET /api/v1/messages", "GetMessages", partial(self._list, is_search=False)),
+            ("GET /api/v1/messages", "GetMessages", self._list_all),
             ("PUT /api/v1/messages", "SetReadStatus", self._set_read),
             ("DELETE /api/v1/messages", "DeleteMessages", self._delete),
             ("GET /api/v1/search", "Search", partial(self._list, is_search=True)),
@@ -99,25 +99,25 @@ class MailpitApi(RestDispatcher):
             ("GET /api/v1/message/{name}/raw", "DownloadRaw", partial(self._read, view="raw")),
             ("GET /api/v1/message/{name}/part/{part_id}", "DownloadAttachment", partial(self._read, view="part")),
             ("GET /view/{name}", "ViewMessage", self._view),
+            ("GET /inbox", "ViewInbox", lambda _: inbox_page(inbox)),
             ("GET /api/v1/tags", "GetAllTags", self._list_tags),
             ("GET /api/v1/info", "AppInfo", self._info),
             ("GET /api/v1/webui", "WebUIConfiguration", _web_ui),
             ("GET /api/v1/chaos", "GetChaos", _chaos),
             ("PUT /api/v1/chaos", "SetChaos", _chaos),
         ]
-        for route, name, handler in routes:
-            self.add(route, name, handler, read if route.startswith("GET") else write)
+        self.add_routes(routes + self._mailhog.routes + maildev.routes)
         self.add("POST /api/v1/send", "SendMessage", self._send, WRITE.on(lambda _: None, INBOX))
         self.add("GET /", "Mailpit/index", _index, PUBLIC, protocol=pipeline.protocol(HEALTH))
         for name in ("livez", "readyz"):
             self.add(f"GET /{name}", f"Mailpit/{name}", self._health, PUBLIC, protocol=pipeline.protocol(HEALTH))
+        self.add("GET /healthz", "MailDev/healthz", _maildev_health, PUBLIC, protocol=pipeline.protocol(HEALTH))
 
-    async def invoke(self, request: HttpRequest, handler: RouteHandler, parameters: Parameters) -> Response:
-        try:
-            response: Response = await handler(request, **parameters)
-        except ReplicaError as error:
-            raise HttpError(503, f"the inbox is unavailable: {error}", (("retry-after", "1"),)) from None
-        return replace(response, headers=(*response.headers, *SANDBOX_HEADERS))
+    def path_of(self, http: Request) -> str:
+        path = super().path_of(http)
+        if path.startswith(_MAILDEV_3_PATHS):
+            return path.removeprefix("/api")
+        return path
 
     async def _health(self, request: HttpRequest) -> Response:
         is_healthy = request.http.path == "/livez" or self._is_ready()
@@ -133,7 +133,7 @@ class MailpitApi(RestDispatcher):
 
     async def _list_tags(self, _: HttpRequest) -> Response:
         await self._inbox.shard.read()
-        return _json(sorted(await self._tags(), key=str.lower))
+        return json_response(sorted(await self._tags(), key=str.lower))
 
     async def _info(self, _: HttpRequest) -> Response:
         state = await self._inbox.shard.read()
@@ -144,7 +144,7 @@ class MailpitApi(RestDispatcher):
             "Unread": self._count_unread(state.entries),
         }
         tags = await self._tags()
-        return _json({**versions, **counts, "Tags": dict(tags), "RuntimeStats": self._statistics()})
+        return json_response({**versions, **counts, "Tags": dict(tags), "RuntimeStats": self._statistics()})
 
     def _summary(self, mail_id: str) -> dict[str, object]:
         """Returns Mailpit's `MessageSummary` of a message that exists."""
@@ -161,7 +161,7 @@ class MailpitApi(RestDispatcher):
             "Bcc": summary.addresses["bcc"],
             "ReplyTo": summary.addresses["reply-to"],
             "Subject": summary.subject,
-            "Created": _EPOCH + timedelta(milliseconds=summary.created_ms),
+            "Created": received_at(summary),
             "Username": summary.user,
             "Tags": entry.tags,
             "Size": entry.size,
@@ -169,10 +169,15 @@ class MailpitApi(RestDispatcher):
             "Snippet": summary.snippet,
         }
 
+    async def _list_all(self, request: HttpRequest) -> Response:
+        if self._lists_as_mailhog and not request.http.query:  # Orrery's own tools always send a limit.
+            return await self._mailhog.list_as_array()
+        return await self._list(request, is_search=False)
+
     async def _list(self, request: HttpRequest, *, is_search: bool) -> Response:
-        query = _query(request)
-        start = _number(query, "start", 0)
-        limit = _number(query, "limit", PAGE_MESSAGES)
+        query = query_of(request)
+        start = number_in(query, "start", 0)
+        limit = number_in(query, "limit", PAGE_MESSAGES)
         terms = _terms(query, query.get("query", "")) if is_search else []
         if before := query.get("before"):
             terms += _terms(query, f'before:"{before}"')
@@ -216,7 +221,7 @@ class MailpitApi(RestDispatcher):
             raise HttpError(400, "specify either IDs or a search query, not both")
         if selection.ids:
             return selection.ids
-        return await self._search(_query(request), selection.search)
+        return await self._search(query_of(request), selection.search)
 
     async def _search(self, query: Mapping[str, str], search: str | None) -> Sequence[str]:
         """Returns the IDs of the messages that match a search, or of all messages without one."""
@@ -235,11 +240,11 @@ class MailpitApi(RestDispatcher):
         try:
             message = _decode(request.http.body, Message)
             mail_id = await send(self._inbox, message, user)
-            return _json({"ID": mail_id})
+            return json_response({"ID": mail_id})
         except (ValueError, *DECODE_ERRORS) as error:
             # The error may name the field of SES to which `send` has translated an attachment's `Content`.
             reason = str(error)[:_ERROR_CHARACTERS_MAX].replace("RawContent", "Content")
-            return replace(_json({"Error": reason}), status=400)
+            return replace(json_response({"Error": reason}), status=400)
 
     async def _set_read(self, request: HttpRequest) -> Response:
         selection = _decode_selection(request.http.body)
@@ -253,7 +258,7 @@ class MailpitApi(RestDispatcher):
         return _OK
 
     async def _delete_found(self, request: HttpRequest) -> Response:
-        query = _query(request)
+        query = query_of(request)
         terms = _terms(query, query.get("query", ""))
         await self._inbox.delete(await self._inbox.search(terms))
         return _OK
@@ -264,9 +269,11 @@ class MailpitApi(RestDispatcher):
             raise HttpError(404, "expected /view/ID, /view/ID.html or /view/ID.txt")
         return self._read(request, name, view=view)
 
-    async def _read(self, request: HttpRequest, name: str, part_id: str = "", *, view: str) -> Response:
+    async def _read(
+        self, request: HttpRequest, name: str, part_id: str = "", *, view: str, marks_as_read: bool = True
+    ) -> Response:
         """Responds with one view of a message. An empty `view` is the HTML if there is any, and otherwise the text."""
-        query = _query(request)
+        query = query_of(request)
         mail_id = name
         if name == "latest":
             matches = await self._search(query, query.get("query"))
@@ -278,12 +285,8 @@ class MailpitApi(RestDispatcher):
         request.add_resource(mail_id)
         shows_body = view in ("message", "html", "txt", "")
         is_peek = query.get("peek") in ("1", "true")
-        if shows_body and not is_peek and not entry.is_read:
-            try:
-                await self._inbox.set_read([mail_id], is_read=True)
-            except ReplicaError:
-                if not self._inbox.reject_reason():  # Reads continue on full disks.
-                    raise
+        if marks_as_read and shows_body and not is_peek and not entry.is_read:
+            await self._inbox.mark_viewed(mail_id)
 
         async def respond(image_bytes: int) -> Response:
             async with self._budget.reserve(READ_COPIES * entry.size + image_bytes):
@@ -302,13 +305,11 @@ class MailpitApi(RestDispatcher):
         return await respond(needed_bytes)  # Nested reservations could deadlock.
 
     async def _render(self, mail_id: str, raw: bytes, view: str, part_id: str, image_bytes: int) -> Response:
-        from services.notifications.mail import content, mime  # Imported lazily, to keep an idle node small.
-
         fields = self._summary(mail_id)
         sender = self._inbox.shard.state.summary(mail_id).sender
         if view == "headers":
             await CooperativeYielder(self._inbox.turns).wait_for_turn()
-            return _json(content.headers_of(mime.Mail(raw)))
+            return json_response(content.headers_of(mime.Mail(raw)))
         mail = await mime.Mail.parse(raw, self._inbox.turns)
         if view == "part":
             return await content.part_response(mail, part_id)
@@ -327,22 +328,7 @@ class MailpitApi(RestDispatcher):
         del fields["Read"], fields["Snippet"]
         created = fields.pop("Created")  # The details replace it if the header has a valid date.
         details = await content.details_of(mail)
-        return _json({"Date": created, **fields, "ReturnPath": sender, **details})
-
-
-def _json(value: object) -> Response:
-    return Response(200, msgspec.json.encode(value), "application/json")
-
-
-def _query(request: HttpRequest) -> dict[str, str]:
-    return dict(parse_qsl(request.http.query))
-
-
-def _number(query: Mapping[str, str], name: str, default: int) -> int:
-    text = query.get(name, str(default))
-    if not text.isdecimal() or len(text) > _NUMBER_DIGITS_MAX:
-        raise HttpError(400, f"{name} must be a non-negative integer")
-    return int(text)
+        return json_response({"Date": created, **fields, "ReturnPath": sender, **details})
 
 
 def _terms(query: Mapping[str, str], search: str) -> list[Term]:
@@ -377,13 +363,19 @@ async def _web_ui(_: HttpRequest) -> Response:
     features = dict.fromkeys(("SpamAssassin", "ChaosEnabled", "DuplicatesIgnored", "HideDeleteAllButton"), False)
     relay = ("SMTPServer", "ReturnPath", "AllowedRecipients", "BlockedRecipients", "OverrideFrom", "RecipientAllowlist")
     disabled = {"Enabled": False, "PreserveMessageIDs": False, **dict.fromkeys(relay, "")}
-    return _json({"Label": "", "MessageRelay": disabled, **features})
+    return json_response({"Label": "", "MessageRelay": disabled, **features})
 
 
 async def _chaos(_: HttpRequest) -> Response:
     return Response(400, b"Chaos is not enabled")
 
 
-async def _index(_: HttpRequest) -> Response:
+async def _maildev_health(_: HttpRequest) -> Response:
+    return json_response(True)
+
+
+async def _index(request: HttpRequest) -> Response:
+    if "text/html" in request.http.headers.get("accept", ""):  # The page needs a grant, and health checks have none.
+        return Response(302, headers=(("location", "inbox"),))
     text = b"This is Orrery's Mailpit API. To read mail, open the Mail page of the console that `orrery up` prints.\n"
     return Response(200, text, "text/plain")

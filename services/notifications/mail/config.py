@@ -19,6 +19,9 @@ class MailSection(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     offers_auth: bool = True
     """Whether the reply to EHLO lists AUTH in a cluster without users. If it does, Nodemailer fails with an empty user
     name. The command is accepted in either case."""
+    lists_as_mailhog: bool = False
+    """Whether `GET /api/v1/messages` without parameters returns MailHog's array instead of Mailpit's object. It is the
+    only route in which the two APIs conflict."""
     certificate_file: str = ""
     """PEM file with a certificate that the SMTP port offers through STARTTLS in a cluster without TLS. Most clients
     must be configured to trust it. Empty: such a cluster does not offer STARTTLS."""

@@ -4,7 +4,7 @@ import hashlib
 import re
 from base64 import b64encode
 from collections.abc import AsyncIterator, Callable
-from datetime import UTC
+from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from io import BytesIO
 from string import capwords
@@ -62,11 +62,18 @@ async def details_of(mail: Mail) -> dict[str, object]:
     }
     if mail.is_truncated:
         fields["Truncated"] = True
+    if date := date_of(mail):
+        fields["Date"] = date
+    return fields
+
+
+def date_of(mail: Mail) -> datetime | None:
+    """Returns the time in the Date field, or None if it is missing or invalid."""
     try:
         date = parsedate_to_datetime(mail.header.get("date")[:_DATE_CHARACTERS_MAX])
     except (ValueError, OverflowError, IndexError):
-        return fields
-    return fields | {"Date": date.replace(tzinfo=date.tzinfo or UTC)}
+        return None
+    return date.replace(tzinfo=date.tzinfo or UTC)
 
 
 async def _describe_part(mail: Mail, part: Part) -> dict[str, object]:

@@ -195,12 +195,15 @@ class Header:
         """Whether it ends with an empty line or the message, rather than at a limit or a malformed line."""
         self.fields: dict[str, list[str]] = {}
         """The unfolded values by lowercase name."""
+        self.spellings: dict[str, str] = {}
+        """The first spelling of each lowercase name."""
         lines = decode_text(match[1].replace(b"\r", b""))
         # The result is the text before the first field, followed by alternating names and values.
         pieces = _FIELD.split(lines)
         for name, value in zip(pieces[1::2], pieces[2::2], strict=True):
             unfolded = " ".join(map(str.strip, value.split("\n")))
             self.fields.setdefault(name.lower(), []).append(unfolded.strip())
+            self.spellings.setdefault(name.lower(), name)
         self._message = Message()
         for name in ("content-type", "content-disposition"):
             if name in self.fields:

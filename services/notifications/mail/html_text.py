@@ -14,7 +14,7 @@ _HTML_TOKEN = re.compile(
 """An unclosed element, comment or tag extends to the end, as in a browser, so no text is scanned twice."""
 _HREF = re.compile(r"""(?<![\w-])href\s*+=\s*+(?:"([^"]{0,4096})|'([^']{0,4096})|(\S{0,4096}))""", re.IGNORECASE)
 _NAMED_REFERENCE = re.compile(r"&([A-Za-z0-9]{1,32}[;=]?)")
-_BLOCK_TAG = re.compile(r"br|/?(?:p|div|tr|li|h\d|table|blockquote)")
+_BLOCK_TAG = re.compile(r"[bh]r|/?(?:p|div|tr|li|d[dt]|h\d|table|caption|blockquote|pre|section|header|footer)")
 
 
 async def visible_text(html: str, pace: Callable[[int], Awaitable[None]]) -> str:
@@ -35,7 +35,7 @@ async def visible_text(html: str, pace: Callable[[int], Awaitable[None]]) -> str
         elif tag == "/a" and link:
             pieces.append(f" ( {_unescape_attribute(link)} )")
             link = ""
-        elif tag == "td":
+        elif tag in ("td", "th"):
             pieces.append(" ")
         elif pieces and _BLOCK_TAG.fullmatch(tag):
             lines.append(_join_line(pieces))

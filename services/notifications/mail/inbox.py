@@ -4,7 +4,7 @@ import asyncio
 import hashlib
 import re
 from base64 import b64encode
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 from io import BytesIO
 
@@ -14,6 +14,7 @@ from cluster.replica.state import StateReplica
 from runtime import Clock, Randomness
 from runtime.pacing import CooperativeYielder
 from services.notifications.mail.config import MESSAGE_BYTES_MAX, MailSection
+from services.notifications.mail.mime import Mail
 from services.notifications.mail.search import Candidate, Term
 from services.notifications.mail.state import (
     MESSAGES_PER_COMMAND_MAX,
@@ -23,6 +24,7 @@ from services.notifications.mail.state import (
     InboxState,
     PutChunk,
     SetRead,
+    Summary,
     chunk_key,
 )
 
@@ -30,6 +32,8 @@ CHUNK_BYTES = 256 << 10
 CLEAN_UP_INTERVAL_S = 30.0
 """The time without progress after which an upload is aborted. It exceeds the timeout of a proposal."""
 NOTIFICATION_SENDER = "no-reply@sns.amazonaws.com"
+SES_ID_BYTES = 16
+"""The random bytes in the ID of an SES message. The IDs of all other messages are shorter."""
 
 _UPLOAD_ID_BYTES = 12
 _MAIL_ID = re.compile(r"(?!latest\Z)[A-Za-z0-9_-]{1,100}")
@@ -41,6 +45,11 @@ class MessageTooLarge(ValueError):
 
 class DiskFull(Overloaded):
     """A message was not stored, because no majority of the members has free disk space."""
+
+
+def is_from_ses(mail_id: str) -> bool:
+    """Returns whether a message was sent through SES."""
+    return len(mail_id) == 2 * SES_ID_BYTES
 
 
 class Inbox:
@@ -74,8 +83,6 @@ class Inbox:
         A repeated `message_id` has no effect while the first message is in the inbox. It becomes the ID if it consists
         of at most 100 letters, digits, hyphens and underscores.
         """
-        from services.notifications.mail.mime import Mail  # Imported lazily, to keep an idle node small.
-
         if len(raw) > MESSAGE_BYTES_MAX:
             raise MessageTooLarge(f"the message has {len(raw)} bytes, and the limit is {MESSAGE_BYTES_MAX}")
         if reason := self.reject_reason():
@@ -140,6 +147,15 @@ class Inbox:
                 matches.append(mail_id)
         return matches
 
+    async def summaries(self, terms: Sequence[Term]) -> AsyncIterator[tuple[str, Summary]]:
+        """Yields the IDs and the summaries of the messages that match all terms, oldest first."""
+        yielder = CooperativeYielder(self.turns)
+        for mail_id in reversed(await self.search(terms)):
+            if (entry := self.shard.state.entries.get(mail_id)) is not None:
+                candidate = Candidate(self.shard.state, mail_id, entry)
+                yield mail_id, candidate.summary
+                await yielder.record_work(candidate.cost_us)
+
     async def content(self, mail_id: str) -> bytes | None:
         """Returns a message as it was received, or None if the local replica does not have it."""
         if (entry := self.shard.state.entries.get(mail_id)) is None:
@@ -162,6 +178,14 @@ class Inbox:
     async def set_read(self, mail_ids: Iterable[str], *, is_read: bool) -> None:
         for batch in split_batches(mail_ids, items_max=MESSAGES_PER_COMMAND_MAX):
             await self.shard.propose(SetRead(batch, is_read))
+
+    async def mark_viewed(self, mail_id: str) -> None:
+        """Marks a message as read. It ignores a failure on full disks, so that reads continue."""
+        try:
+            await self.set_read([mail_id], is_read=True)
+        except ReplicaError:
+            if not self.reject_reason():
+                raise
 
     async def clean_up(self) -> None:
         """Aborts the uploads of senders that have failed, and completes large evictions. The leader runs it forever."""

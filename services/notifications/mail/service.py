@@ -59,7 +59,14 @@ class MailService(Collector):
             offers_auth=self._config.offers_auth or process.users is not None,
         )
         process.ports.append(self._smtp)
-        api = MailpitApi(pipeline, self.inbox, budget, process.is_ready, self._statistics)
+        api = MailpitApi(
+            pipeline,
+            self.inbox,
+            budget,
+            process.is_ready,
+            self._statistics,
+            lists_as_mailhog=self._config.lists_as_mailhog,
+        )
         handler: Handler = with_origin_check(api, ())
         if process.dev.web_guard() is None:
             handler = with_local_host_check(handler, self._mail_listen)

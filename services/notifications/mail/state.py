@@ -57,6 +57,12 @@ class Summary(Struct, frozen=True):
     attachments: int
     inline: int
 
+    @property
+    def recipients(self) -> list[str]:
+        """The distinct addresses in `to`, `cc` and `bcc`, which include the envelope's recipients."""
+        mailboxes = self.addresses["to"] + self.addresses["cc"] + self.addresses["bcc"]
+        return list(dict.fromkeys(mailbox.address for mailbox in mailboxes if mailbox.address))
+
 
 class Entry(Struct, gc=False):
     """The location and the flags of a message."""

@@ -10,6 +10,7 @@ from email.utils import encode_rfc2231, formataddr, formatdate, quote, unquote
 from mimetypes import types_map
 from typing import Any, NamedTuple
 
+from services.notifications.mail.headers import Header
 from services.notifications.ses.shapes import Attachment, Body, Destination, Pair, Simple, Template, Text
 from structures.json_values import decode_json_object
 
@@ -91,8 +92,6 @@ def _recipients(addresses: list[str]) -> list[str]:
 
 def raw_mail(raw: bytes, source: str, destinations: list[str], message_id: str) -> Mail:
     """Returns an unchanged message. Its headers supply the parts of the envelope that the request omits."""
-    from services.notifications.mail.headers import Header  # Imported lazily, to keep an idle node small.
-
     header = Header(raw, 0, min(len(raw), RAW_HEADER_BYTES_MAX))
 
     def addresses(*names: str, is_strict: bool = False) -> list[str]:
