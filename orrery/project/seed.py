@@ -31,6 +31,7 @@ from orrery.project.init_scripts import (
     script_command,
 )
 from orrery.project.leftovers import STOP_S_MAX, end_leftovers
+from orrery.project.missing_apis import describe_missing_calls, find_missing_calls
 from orrery.project.port_guard import describe_other_server
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
@@ -208,6 +209,7 @@ class _Seeder:
     def _run_init_scripts(self, scripts: list[InitScript], environment: Mapping[str, str], host: str) -> None:
         """Runs all scripts even if one fails, as LocalStack does."""
         problems = []
+        summaries = []
         corrected = correct_scripts(scripts, environment)
         if server := describe_other_server(self._directory, host, AWS_PORT):
             variables = {name: environment[name] for name in self._project.env if name in environment}
@@ -219,8 +221,14 @@ class _Seeder:
             name = str(script.original).removeprefix(f"{self._project.path.parent}{os.sep}")
             # As in the container, a script's relative paths are not the project's files.
             command = script_command(script, environment)
-            if problem := self._run_step(name, command, environment, Path(environment["HOME"])):
+            with find_missing_calls(self._directory, self._state) as missing:
+                problem = self._run_step(name, command, environment, Path(environment["HOME"]))
+            if problem:
                 problems.append(self._project.describe(script.key, problem))
+            if missing:
+                summaries.append(describe_missing_calls(name, missing))
+        for summary in summaries:
+            print_error(summary)
         if problems:
             raise OperatorError("\n".join(problems))
 

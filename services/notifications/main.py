@@ -14,6 +14,7 @@ from cluster.pb.orrery.notifications.v1 import notifications_pb2
 from cluster.replica.idle_memory import release_when_idle
 from cluster.replica.shards import Shard
 from cluster.service import Process
+from cluster.service.features import Features
 from cluster.service.sharded import ShardedService
 from net.http import HttpLimits, Request, Response
 from net.rpc.factories import RpcOptions
@@ -29,6 +30,7 @@ from services.notifications.mail.service import MailService
 from services.notifications.permissions import PERMISSIONS
 from services.notifications.ses.api import SesApi
 from services.notifications.ses.shapes import V2_PREFIX
+from services.notifications.ses.state import SES_RESOURCES, ResourceStore
 from services.notifications.sns.dispatcher import Dispatcher
 from services.notifications.sns.state import SnsState
 from services.notifications.sns.store import TopicStore
@@ -37,6 +39,7 @@ from storage.lsm.options import LsmOptions
 SNS_GROUP = 1
 INBOX_GROUP = 2
 """A backup reads the groups in this order, so a message that has left the first is in the second."""
+FEATURES = Features("orrery.notifications.v1.Features", "List", (SES_RESOURCES,))
 AWS_LIMITS = HttpLimits(body_bytes_max=BODY_BYTES_MAX, idle_s_max=300.0)
 ENGINE_OPTIONS = LsmOptions(memtable_bytes_max=4 << 20, block_cache_bytes=8 << 20, row_cache_bytes=1 << 20)
 
@@ -90,7 +93,9 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         NotificationsApi(self.store, self._port.server)
         authenticator = AwsAuthenticator(process, self.config.aws)
         self._sns = SnsApi(process.pipeline, authenticator, self.store)
-        self._ses = SesApi(process.pipeline, authenticator, runtime.random, self.mail.inbox, runtime.clock)
+        FEATURES.register_rpc(self.internal_port.server)
+        resources = ResourceStore(self.mail.inbox, self.create_feature_gate(FEATURES).is_supported)
+        self._ses = SesApi(process.pipeline, authenticator, runtime.random, self.mail.inbox, runtime.clock, resources)
         self._localstack = LocalStackApi(process.pipeline, MessageReader(self.mail.inbox, process.budget))
         endpoint = AwsEndpoint(process, self.config, self.name, self._sns, AWS_LIMITS, handler=self._serve_aws)
         endpoint.listen(self.config.notifications.sns_listen)
@@ -135,7 +140,10 @@ class NotificationsService(ShardedService[NotificationsConfig]):
     async def _dispatch(self, _: Shard[SnsState]) -> None:
         url = self.config.notifications.public_url.rstrip("/")
         repeat_delivery = self._sns.faults.repeat_delivery
-        self._dispatcher = Dispatcher(self.store, self._sender, url, self._results, repeat_delivery)
+        has_errors = self.config.notifications.dead_letter_errors
+        self._dispatcher = Dispatcher(
+            self.store, self._sender, url, self._results, repeat_delivery, dead_letter_errors=has_errors
+        )
         try:
             await self._dispatcher.run()
         finally:

@@ -1,5 +1,7 @@
 """MailDev's routes for listing, reading and deleting mail. A message has the fields of both version 2 and 3."""
 
+from contextlib import suppress
+from datetime import UTC, datetime
 from functools import partial
 
 from cluster.pipeline.http_api import HttpRequest
@@ -114,7 +116,7 @@ async def _describe(stored: StoredMail) -> dict[str, object]:
         "to": _mailboxes(addresses["to"]),
         "cc": _mailboxes(addresses["cc"]),
         "replyTo": _mailboxes(addresses["reply-to"]),
-        "date": date,
+        "date": _format_time(date) if date else "",
     }
     if optional["html"] and not optional["text"]:
         optional["text"] = await content.text_of(mail)
@@ -126,7 +128,7 @@ async def _describe(stored: StoredMail) -> dict[str, object]:
     recipients = [{"address": address} for address in summary.recipients]
     return {
         "id": mail_id,
-        "time": date or received_at(summary),
+        "time": _format_time(date or received_at(summary)),
         "read": entry.is_read,
         "size": entry.size,
         **{name: value for name, value in optional.items() if value},
@@ -135,6 +137,13 @@ async def _describe(stored: StoredMail) -> dict[str, object]:
         "calculatedBcc": _mailboxes(addresses["bcc"]),
         "attachments": [await _describe_attachment(mail, part) for part in _files(mail)],
     }
+
+
+def _format_time(time: datetime) -> str:
+    """Formats a time as JavaScript does."""
+    with suppress(OverflowError):
+        time = time.astimezone(UTC)
+    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 async def _body(mail: Mail, content_type: str) -> str:

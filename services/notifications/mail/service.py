@@ -9,6 +9,7 @@ from prometheus_client.registry import Collector
 
 from cluster.jobs import spawn_job
 from cluster.replica.idle_memory import release_when_idle
+from cluster.replica.shards import Shard
 from cluster.service.sharded import ShardedService
 from net.http import Handler, with_origin_check
 from net.http.server import with_local_host_check
@@ -99,7 +100,7 @@ class MailService(Collector):
 
     def start_tasks(self, scope: TaskScope) -> None:
         scope.spawn(self._shards.run_on_leaders(lambda _: self.inbox.clean_up(), "inbox cleanup"), name="inbox cleanup")
-        scope.spawn(self._owner.space_reclaimer.run(self._shards, lambda shard: shard.state.size), name="inbox space")
+        scope.spawn(self._owner.space_reclaimer.run(self._shards, _live_bytes), name="inbox space")
         spawn_job(scope, "inbox memory release", self._release_idle_memory)
 
     async def _release_idle_memory(self) -> None:
@@ -113,6 +114,10 @@ class MailService(Collector):
         yield GaugeMetricFamily("orrery_inbox_messages", "Number of messages in the inbox.", len(state.entries))
         yield GaugeMetricFamily("orrery_inbox_bytes", "Total size of the messages in the inbox.", state.size)
         yield CounterMetricFamily("orrery_inbox_evicted", "Messages that retention has deleted.", state.count(EVICTED))
+
+
+def _live_bytes(shard: Shard[InboxState]) -> int:
+    return shard.state.size + shard.state.resource_bytes
 
 
 def _new_session(port: SmtpPort) -> Session:

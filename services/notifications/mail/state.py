@@ -7,6 +7,7 @@
 | `t` ID | its search text |
 | `c` UPLOAD NUMBER | a chunk of its content |
 | `u` UPLOAD | the number of chunks of an unfinished upload |
+| `r` KIND `/` NAME | the `Resource` and the texts of an SES template or identity |
 | `x` | the number of evicted messages |
 
 Invariant: every chunk belongs to exactly one entry or unfinished upload, and an entry has all of its chunks.
@@ -30,6 +31,7 @@ CHUNK = b"c"
 UPLOAD = b"u"
 _UPLOADS_END = b"v"
 """The first key after those with the prefix UPLOAD. An upload's ID is binary, so it can start with 0xff."""
+RESOURCE = b"r"
 EVICTED = b"x"
 MESSAGES_PER_COMMAND_MAX = 500
 
@@ -76,6 +78,13 @@ class Entry(Struct, gc=False):
     is_read: bool = False
 
 
+class Resource(Struct, frozen=True, gc=False):
+    """The part of an SES template or identity that is also kept in memory."""
+
+    created_ms: int
+    size: int
+
+
 def encode_record(value: object) -> bytes:
     """Encodes a stored value, with the format version first."""
     return FORMAT_VERSION + encode(value)
@@ -94,7 +103,7 @@ def chunk_key(upload: bytes, number: int) -> bytes:
 
 
 class InboxState(RecordState):
-    """All messages and unfinished uploads."""
+    """All messages, unfinished uploads and SES resources."""
 
     def __init__(self, engine: RecordEngine) -> None:
         super().__init__(engine)
@@ -109,6 +118,12 @@ class InboxState(RecordState):
         """The number of chunks of each unfinished upload."""
         for key, value in self.scan(UPLOAD, _UPLOADS_END):
             self.uploads[key.removeprefix(UPLOAD)] = decode_record(value, int)
+        self.resources: dict[bytes, Resource] = {}
+        """The SES resources by their keys."""
+        for key, value in self.scan(RESOURCE, RESOURCE + b"\xff"):
+            resource, _ = decode_record(value, tuple[Resource, list[str]])
+            self.resources[key] = resource
+        self.resource_bytes = sum(resource.size for resource in self.resources.values())
 
     def summary(self, mail_id: str) -> Summary:
         return decode_record(self.get(SUMMARY + mail_id.encode()), Summary)

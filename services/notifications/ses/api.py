@@ -1,11 +1,9 @@
-"""SES's send operations in version 1 (Query) and version 2 (REST-JSON), and the calls that clients make around them."""
+"""SES's API in version 1 (Query) and version 2 (REST-JSON), and its send operations. `resources.py` has the others."""
 
 import asyncio
 import re
-from base64 import b64encode
-from collections.abc import Callable
-from hashlib import sha256
-from typing import Any, NamedTuple, TypeAlias
+from contextlib import aclosing
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -14,76 +12,35 @@ from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, find_query_action
 from cluster.aws.request import AwsRequest
 from cluster.pipeline import Pipeline
-from cluster.replica import ReplicaError
+from cluster.replica import CommandRefused, ReplicaError
 from net.http import Response
 from runtime import Clock, Randomness
 from runtime.pacing import CooperativeYielder
 from services.notifications.mail.config import MESSAGE_BYTES_MAX
-from services.notifications.mail.inbox import Inbox, MessageTooLarge
+from services.notifications.mail.inbox import SES_ID_BYTES, Inbox, MessageTooLarge
 from services.notifications.ses import shapes
 from services.notifications.ses.faults import SesFaultSupport
-from services.notifications.ses.message import NO_STORED_TEMPLATES, Mail, Origin, compose, raw_mail, render
+from services.notifications.ses.message import Mail, Origin, compose, raw_mail
+from services.notifications.ses.resources import ResourceOperations, Route
+from services.notifications.ses.state import ResourceStore
+from services.notifications.ses.templates import Renderer
 
 _V2 = Envelope(AwsProtocol.REST_JSON)
 LARGE_REQUESTS_MAX = 4
 SMALL_REQUESTS_MAX = 64
 SMALL_REQUEST_BYTES = 1 << 20
 """The requests that a node decodes and stores at a time. One with a template is large: it can hold 25 MiB of mail."""
-_ESCAPED_LETTER = re.compile(rb"\\u00[4-7]")
-"""A JSON escape sequence that could spell a letter of `TemplateContent`."""
-_QUOTA = {"Max24HourSend": 1e9, "MaxSendRate": 1e4, "SentLast24Hours": 0.0}
-"""Neither limit is enforced. django-ses throttles itself to a fraction of the rate."""
-_ACCOUNT = {"EnforcementStatus": "HEALTHY", "ProductionAccessEnabled": True, "SendingEnabled": True}
+_MENTIONS_TEMPLATE = re.compile(rb'"Template"|\\u00[4-7]')
+"""The JSON field `Template`, or an escape sequence that could spell one of its letters."""
+_WITHOUT_RESULT = ("VerifyEmailAddress", "DeleteVerifiedEmailAddress")
+"""The operations of version 1 whose response has no result element."""
 
 _Messages: TypeAlias = list[Mail | str]
 """The messages of a request. A string is the reason why an entry of a bulk request is invalid."""
 
 
-def _token(identity: str) -> list[tuple[str, str]]:
-    """Returns the field with a domain's verification token. An email address has none."""
-    if "@" in identity:
-        return []
-    digest = sha256(identity.encode()).digest()
-    return [("VerificationToken", b64encode(digest).decode())]
-
-
-def _verification_attributes(shape: shapes.Identities) -> list[Any]:
-    entries = []
-    for name in shape.identities:
-        attributes = [("VerificationStatus", "Success"), *_token(name)]
-        entries.append(("entry", [("key", name), ("value", attributes)]))
-    return [("VerificationAttributes", entries)]
-
-
 def _total_bytes(messages: _Messages) -> int:
     return sum(len(message.raw) for message in messages if isinstance(message, Mail))
-
-
-def _identity(shape: shapes.CreateIdentity) -> dict[str, Any]:
-    kind = "EMAIL_ADDRESS" if "@" in shape.email_identity else "DOMAIN"
-    return {"IdentityType": kind, "VerifiedForSendingStatus": True}
-
-
-class _Route(NamedTuple):
-    """An operation. The key of a route is its action in version 1, and its method and path in version 2."""
-
-    shape: type[shapes.Shape]
-    handler: Callable[[Any], Any]
-    name: str = ""
-    """The operation's name, if it differs from the key."""
-
-
-_STATELESS = {
-    "GetSendQuota": _Route(shapes.Shape, lambda _: [(name, str(value)) for name, value in _QUOTA.items()]),
-    "VerifyEmailIdentity": _Route(shapes.VerifyEmail, lambda _: []),
-    "VerifyEmailAddress": _Route(shapes.VerifyEmail, lambda _: None),
-    "VerifyDomainIdentity": _Route(shapes.VerifyDomain, lambda shape: _token(shape.domain)),
-    "GetIdentityVerificationAttributes": _Route(shapes.Identities, _verification_attributes),
-    "ListIdentities": _Route(shapes.ListIdentities, lambda _: [("Identities", [])]),
-    "GET account": _Route(shapes.Shape, lambda _: {**_ACCOUNT, "SendQuota": _QUOTA}, "GetAccount"),
-    "POST identities": _Route(shapes.CreateIdentity, _identity, "CreateEmailIdentity"),
-}
-"""The operations whose output depends only on their input. Their handlers return the output."""
 
 
 class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
@@ -92,10 +49,17 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
     envelope = Envelope(AwsProtocol.QUERY, "http://ses.amazonaws.com/doc/2010-12-01/")
 
     def __init__(
-        self, pipeline: Pipeline, authenticator: AwsAuthenticator, random: Randomness, inbox: Inbox, clock: Clock
+        self,
+        pipeline: Pipeline,
+        authenticator: AwsAuthenticator,
+        random: Randomness,
+        inbox: Inbox,
+        clock: Clock,
+        resources: ResourceStore,
     ) -> None:
         super().__init__(pipeline.protocol("ses", "SES"), authenticator, random)
         self._inbox = inbox
+        self._resources = resources
         self._random = random
         self._clock = clock
         self._large_slots = asyncio.Semaphore(LARGE_REQUESTS_MAX)
@@ -103,14 +67,17 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
         self._delayed: set[AwsRequest] = set()
         self.protocol.fault_support = SesFaultSupport()
         senders = {
-            "SendEmail": _Route(shapes.SendEmailV1, self._simple_v1),
-            "SendRawEmail": _Route(shapes.SendRawEmail, self._raw_v1),
-            "POST outbound-emails": _Route(shapes.SendEmail, self._single, "SendEmail"),
-            "POST outbound-bulk-emails": _Route(shapes.SendBulkEmail, self._bulk, "SendBulkEmail"),
+            "SendEmail": Route(shapes.SendEmailV1, self._simple_v1),
+            "SendRawEmail": Route(shapes.SendRawEmail, self._raw_v1),
+            "SendTemplatedEmail": Route(shapes.SendTemplatedEmail, self._templated_v1),
+            "SendBulkTemplatedEmail": Route(shapes.SendBulkTemplatedEmail, self._bulk_v1),
+            "POST outbound-emails": Route(shapes.SendEmail, self._single, "SendEmail"),
+            "POST outbound-bulk-emails": Route(shapes.SendBulkEmail, self._bulk, "SendBulkEmail"),
         }
         self._routes_by_operation = {}
-        for key, route in (senders | _STATELESS).items():
-            operation = self.add_operation(key, route.name or key, is_write=key in senders)
+        for key, route in (senders | ResourceOperations(resources, inbox).routes).items():
+            name = route.name or key
+            operation = self.add_operation(key, name, is_write=not name.startswith(("Get", "List")))
             self._routes_by_operation[operation] = route
 
     def route(self, request: AwsRequest) -> str:
@@ -118,22 +85,27 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
         if not http.path.startswith(shapes.V2_PREFIX):
             return find_query_action(http)
         request.envelope = _V2
-        return f"{http.method} {http.path.removeprefix(shapes.V2_PREFIX)}"
+        path = http.path.removeprefix(shapes.V2_PREFIX)
+        collection, _, name = path.partition("/")
+        named_key = f"{http.method} {collection}/*"
+        if name and "/" not in name and named_key in self.operations:
+            return named_key
+        return f"{http.method} {path}"
 
     async def serve(self, request: AwsRequest) -> Response:
         body = request.http.body
         is_large = (
             len(body) > SMALL_REQUEST_BYTES
+            or "Template" in request.operation.name
             or request.operation.name == "SendBulkEmail"
-            or b'"TemplateContent"' in body
-            or _ESCAPED_LETTER.search(body)
+            or _MENTIONS_TEMPLATE.search(body)
         )
         if is_large:
             return await self.serve_in_slot(request, self._large_slots)
         return await self.serve_in_slot(request, self._small_slots, self._delayed)
 
     async def decode(self, request: AwsRequest) -> tuple[_Messages, Any]:
-        """Returns the messages of a send operation, or the output of another operation."""
+        """Returns the messages of a send operation, or the input of another operation."""
         if request.operation is self.unknown:
             raise self._unsupported(request)
         yielder = CooperativeYielder(self._inbox.turns)
@@ -144,36 +116,48 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
             decoded = await shapes.decode_json(request.http, shape)
         else:
             decoded = await shapes.decode_form(request.http, shape, yielder)
-        if not request.operation.is_write:
-            return [], handler(decoded)
+        if not request.operation.name.startswith("Send"):
+            return [], decoded
         messages: _Messages = await handler(decoded)
         request.decoded_bytes = _total_bytes(messages)
         return messages, None
 
     def _unsupported(self, request: AwsRequest) -> AwsError:
         route = self.route(request)
-        advice = NO_STORED_TEMPLATES if "template" in route.lower() else "Orrery implements the send operations."
+        advice = "Orrery implements sending, templates and identities."
         message = f"The SES operation {route[:100]!a} is not supported. {advice}"
         if request.envelope is _V2:
             return AwsError("UnknownOperationException", message, 404)
         return AwsError("InvalidAction", message, 400)
 
     async def execute(self, request: AwsRequest, decoded: tuple[_Messages, Any]) -> Response:
-        messages, output = decoded
+        messages, shape = decoded
+        name = request.operation.name
         results = [await self._store(request, message) for message in messages]
-        if request.operation.name == "SendBulkEmail":
+        output: Any
+        if shape is not None:
+            output = await self._routes_by_operation[request.operation].handler(shape)
+        elif name == "SendBulkEmail":
             output = {"BulkEmailEntryResults": results}
-        elif results:
+        elif name == "SendBulkTemplatedEmail":
+            output = [("Status", [_bulk_status_v1(result) for result in results])]
+        else:
             message_id = results[0]["MessageId"]
             output = {"MessageId": message_id} if request.envelope is _V2 else [("MessageId", message_id)]
         if request.envelope is _V2:
-            return _V2.json_response(msgspec.json.encode(output), request.request_id)
-        return self.envelope.query_response(request.operation.name, output, request.request_id)
+            return _V2.json_response(msgspec.json.encode(output or {}), request.request_id)
+        if output is None and name not in _WITHOUT_RESULT:
+            output = []
+        return self.envelope.query_response(name, output, request.request_id)
 
     def convert_error(self, request: AwsRequest, error: Exception) -> AwsError | None:
         is_v2 = request.envelope is _V2
         if isinstance(error, MessageTooLarge):
             return AwsError("MessageRejected", str(error))
+        if isinstance(error, CommandRefused):
+            if is_v2:
+                return AwsError(f"{error.code}Exception", error.message, 404 if error.code == "NotFound" else 400)
+            return AwsError("TemplateDoesNotExist" if error.code == "NotFound" else error.code, error.message)
         if isinstance(error, ValueError | msgspec.DecodeError | RecursionError):
             message = "The input is nested too deeply." if isinstance(error, RecursionError) else str(error)[:500]
             return AwsError("BadRequestException" if is_v2 else "InvalidParameterValue", message)
@@ -189,7 +173,7 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
         return {"Status": "SUCCESS", "MessageId": await stored}
 
     def _new_id(self) -> str:
-        return self._random.bytes(16).hex()
+        return self._random.bytes(SES_ID_BYTES).hex()
 
     async def _compose(self, origin: Origin, destination: shapes.Destination, content: shapes.Simple) -> Mail:
         return await compose(origin, destination, content, self._new_id(), self._clock.wall_s())
@@ -210,25 +194,64 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
             case None, shapes.Raw(data), None:
                 return [raw_mail(data, origin.return_path or origin.source, to.addresses, self._new_id())]
             case None, None, shapes.Template() as template:
-                content = await render(template, "{}", [])
-                return [await self._compose(origin, to, content)]
+                return await self._from_template(origin, to, template)
         raise ValueError("Content must have exactly one of Simple, Raw and Template.")
 
+    async def _templated_v1(self, shape: shapes.SendTemplatedEmail) -> _Messages:
+        origin = Origin(shape.source, shape.reply_to_addresses, shape.return_path)
+        template = shapes.Template(shape.template, template_data=shape.template_data)
+        return await self._from_template(origin, shape.destination, template)
+
+    async def _bulk_v1(self, shape: shapes.SendBulkTemplatedEmail) -> _Messages:
+        origin = Origin(shape.source, shape.reply_to_addresses, shape.return_path)
+        template = shapes.Template(shape.template, template_data=shape.default_template_data)
+        entries = []
+        for each in shape.destinations:
+            replacement = shapes.ReplacementTemplate(each.replacement_template_data)
+            entries.append(shapes.BulkEntry(each.destination, {"ReplacementTemplate": replacement}))
+        return await self._from_entries(origin, template, entries)
+
     async def _bulk(self, shape: shapes.SendBulkEmail) -> _Messages:
-        template = shape.default_content.get("Template")
-        if template is None or template.template_content is None:
-            raise ValueError(NO_STORED_TEMPLATES)
+        template = shape.default_content.get("Template", shapes.Template())
+        return await self._from_entries(_origin(shape), template, shape.bulk_email_entries)
+
+    async def _template_parts(self, template: shapes.Template) -> list[str]:
+        if template.template_content is not None:
+            return template.template_content.parts
+        name = template.template_name or template.template_arn.rpartition("/")[2]
+        if not name:
+            raise ValueError("A template needs TemplateName, TemplateArn or TemplateContent.")
+        return await self._resources.get("template", name)
+
+    async def _from_template(self, origin: Origin, to: shapes.Destination, template: shapes.Template) -> _Messages:
+        parts = await self._template_parts(template)
+        async with aclosing(Renderer()) as renderer:
+            content = await renderer.render(parts, template, "{}", [])
+        return [await self._compose(origin, to, content)]
+
+    async def _from_entries(
+        self, origin: Origin, template: shapes.Template, entries: list[shapes.BulkEntry]
+    ) -> _Messages:
+        parts = await self._template_parts(template)
         messages: _Messages = []
-        for entry in shape.bulk_email_entries:
-            replacement = entry.replacement_email_content.get("ReplacementTemplate", shapes.ReplacementTemplate())
-            try:
-                content = await render(template, replacement.replacement_template_data, entry.replacement_headers)
-                messages.append(await self._compose(_origin(shape), entry.destination, content))
-            except (ValueError, msgspec.DecodeError) as error:
-                messages.append(str(error))
-            if _total_bytes(messages) > MESSAGE_BYTES_MAX:
-                raise MessageTooLarge(f"The messages of a request exceed {MESSAGE_BYTES_MAX >> 20} MiB in total.")
+        async with aclosing(Renderer()) as renderer:
+            for entry in entries:
+                replacement = entry.replacement_email_content.get("ReplacementTemplate", shapes.ReplacementTemplate())
+                data = replacement.replacement_template_data
+                try:
+                    content = await renderer.render(parts, template, data, entry.replacement_headers)
+                    messages.append(await self._compose(origin, entry.destination, content))
+                except (ValueError, msgspec.DecodeError) as error:
+                    messages.append(str(error))
+                if _total_bytes(messages) > MESSAGE_BYTES_MAX:
+                    raise MessageTooLarge(f"The messages of a request exceed {MESSAGE_BYTES_MAX >> 20} MiB in total.")
         return messages
+
+
+def _bulk_status_v1(result: dict[str, str]) -> tuple[str, list[tuple[str, str]]]:
+    status = "Success" if "MessageId" in result else "InvalidParameterValue"
+    fields = result | {"Status": status}
+    return "member", [*fields.items()]
 
 
 def _origin(shape: shapes.SendV2) -> Origin:

@@ -16,6 +16,7 @@ _ERRORS = {
     "ServiceUnavailable": ("The request failed because of a temporary failure of the server.", 503),
     "MessageRejected": ("Email address is not verified.", 400),
 }
+_NOT_REPEATABLE = ("CreateTemplate", "CreateEmailTemplate", "DeleteEmailTemplate", "DeleteEmailIdentity")
 
 
 class SesFaultSupport(HttpFaultSupport):
@@ -27,10 +28,11 @@ class SesFaultSupport(HttpFaultSupport):
     def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
         if kind != ERROR:
             return ("InternalFailure",)
-        return [code for code in _ERRORS if operation.is_write or code != "MessageRejected"]
+        return [code for code in _ERRORS if operation.name.startswith("Send") or code != "MessageRejected"]
 
     def is_idempotent(self, request: ClientRequest) -> bool:
-        return not request.operation.is_write
+        name = request.operation.name
+        return not name.startswith("Send") and name not in _NOT_REPEATABLE
 
     def error(self, request: HttpRequest, fault: Fault) -> Exception:
         message, status = _ERRORS[fault.code]

@@ -8,11 +8,10 @@ import re
 from base64 import b64encode, encodebytes
 from email.utils import encode_rfc2231, formataddr, formatdate, quote, unquote
 from mimetypes import types_map
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from services.notifications.mail.headers import Header
-from services.notifications.ses.shapes import Attachment, Body, Destination, Pair, Simple, Template, Text
-from structures.json_values import decode_json_object
+from services.notifications.ses.shapes import Attachment, Destination, Simple
 
 RECIPIENTS_MAX = 50
 ADDRESS_BYTES_MAX = 500
@@ -24,9 +23,6 @@ COMPOSED_HEADER_LINES_MAX = 1900
 """Both limits leave room for the content's fields within the header size that the inbox reads."""
 RAW_HEADER_BYTES_MAX = 64 << 10
 RAW_ADDRESS_CHARACTERS_MAX = 8 << 10
-PLACEHOLDERS_MAX = 5000
-RENDERED_CHARACTERS_MAX = 4 << 20
-NO_STORED_TEMPLATES = "Orrery does not store SES templates. Send TemplateContent with version 2 of the API instead."
 _SLICE_BYTES = 57 * 8192
 """A multiple of the bytes in a line of base64."""
 _RESERVED_HEADERS = re.compile(r"from|to|cc|bcc|reply-to|return-path|subject|date|message-id|mime-version|content-.*")
@@ -34,7 +30,6 @@ _HEADER_NAME = re.compile(r"[!-9;-~]{1,126}")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _LAST_COMMENT = re.compile(r'\([^()<>@"\\]{0,200}\)\Z')
 _ADDRESS = re.compile(r"[\w.!#$%&'*+/=?^`{|}~-]+@[\w.-]+", re.ASCII)
-_PLACEHOLDER = re.compile(r"\{\{(\{[^{}]{1,200}\}|[^{}]{1,200})\}\}")
 _ENCODED_WORD_TEXT = re.compile(rb".{1,39}(?![\x80-\xbf])")
 """The whole UTF-8 characters that fit in an encoded word on a line of 76 characters after "Subject: "."""
 
@@ -235,55 +230,3 @@ def _multipart(subtype: str, parts: list[list[bytes]], message_id: str) -> list[
     for part in parts:
         chunks += [f"\r\n--{boundary}\r\n".encode(), *part]
     return [*chunks, f"\r\n--{boundary}--\r\n".encode()]
-
-
-async def render(template: Template, replacement_data: str, replacement_headers: list[Pair]) -> Simple:
-    """Substitutes the data for the placeholders `{{NAME}}` and `{{NAME.FIELD}}`. Like SES, it escapes no HTML."""
-    if (content := template.template_content) is None:
-        raise ValueError(NO_STORED_TEMPLATES)
-    data: dict[str, Any] = {}
-    for document in (template.template_data, replacement_data):
-        data |= decode_json_object(document)
-    subject = await _substitute(content.subject, data)
-    text = await _substitute(content.text, data)
-    html = await _substitute(content.html, data)
-    replaced = {header.name.lower() for header in replacement_headers}
-    headers = [header for header in template.headers if header.name.lower() not in replaced] + replacement_headers
-    body = Body(Text(text) if text else None, Text(html) if html else None)
-    return Simple(Text(subject), body, headers, template.attachments)
-
-
-async def _substitute(text: str, data: dict[str, Any]) -> str:
-    await asyncio.sleep(0)
-    if text.count("{{") > PLACEHOLDERS_MAX:
-        raise ValueError(f"A part of a template has at most {PLACEHOLDERS_MAX} placeholders.")
-    pieces = _PLACEHOLDER.split(text)  # The odd indexes hold the placeholders.
-    # The text of each scalar is cached by identity, because converting a long integer takes quadratic time.
-    scalars: dict[int, str] = {}
-    for index in range(1, len(pieces), 2):
-        value = _look_up(pieces[index], data)
-        if isinstance(value, str):
-            pieces[index] = value
-            continue
-        if id(value) not in scalars:
-            scalars[id(value)] = "" if value is None else str(value).lower()
-        pieces[index] = scalars[id(value)]
-    if sum(map(len, pieces)) > RENDERED_CHARACTERS_MAX:
-        raise ValueError(f"A rendered part of a template has at most {RENDERED_CHARACTERS_MAX} characters.")
-    return "".join(pieces)
-
-
-def _look_up(placeholder: str, data: dict[str, Any]) -> object:
-    """Returns the scalar at a placeholder's dot-separated path. Raises ValueError if there is none."""
-    value: Any = data
-    for key in placeholder.strip("{}").strip().split("."):
-        if not isinstance(value, dict) or key not in value:
-            raise _no_text(placeholder)
-        value = value[key]
-    if isinstance(value, dict | list):
-        raise _no_text(placeholder)
-    return value
-
-
-def _no_text(placeholder: str) -> ValueError:
-    return ValueError(f"The template data has no text for {placeholder!a}. Only substitutions are supported.")

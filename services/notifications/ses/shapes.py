@@ -4,7 +4,7 @@
 import asyncio
 import re
 from typing import Annotated, Literal, TypeVar
-from urllib.parse import unquote_to_bytes
+from urllib.parse import parse_qsl, unquote, unquote_to_bytes
 
 import msgspec
 from msgspec import Meta, Struct
@@ -23,7 +23,8 @@ _NAME_BYTES_MAX = 200
 _SLICE_COST_US = 20
 _UNQUOTED_BYTES_PER_US = 128
 _is_ignored = re.compile(
-    rb"Action|Version|(?:Source|From|ReturnPath)Arn|ConfigurationSetName|Tags\..*|X-Amz-.*"
+    rb"Action|Version|(?:Source|From|ReturnPath|Template)Arn|ConfigurationSetName|X-Amz-.*"
+    rb"|(?:Default|Destinations\.member\.[0-9]+\.Replacement)?Tags\..*"
     rb"|AWSAccessKeyId|Timestamp|Expires|Signature(?:Method|Version)?|SecurityToken"
 ).fullmatch
 """Matches the form parameters that have no effect on a message."""
@@ -84,6 +85,10 @@ class TemplateContent(Shape):
     text: TemplateText = ""
     html: TemplateText = ""
 
+    @property
+    def parts(self) -> list[str]:
+        return [self.subject, self.text, self.html]
+
 
 class Template(Shape):
     template_name: str = ""
@@ -124,6 +129,29 @@ class SendRawEmail(Shape):
     destinations: Addresses = []
 
 
+class SendTemplatedEmail(Shape):
+    source: str
+    template: str
+    template_data: TemplateData = "{}"
+    destination: Destination = msgspec.field(default_factory=Destination)
+    reply_to_addresses: Addresses = []
+    return_path: str = ""
+
+
+class BulkDestination(Shape):
+    destination: Destination
+    replacement_template_data: TemplateData = "{}"
+
+
+class SendBulkTemplatedEmail(Shape):
+    source: str
+    template: str
+    destinations: Annotated[list[BulkDestination], Meta(min_length=1, max_length=50)]
+    default_template_data: TemplateData = "{}"
+    reply_to_addresses: Addresses = []
+    return_path: str = ""
+
+
 class SendV2(Shape, kw_only=True):
     """The parameters that the send operations of version 2 share. Only the first three have an effect."""
 
@@ -134,12 +162,15 @@ class SendV2(Shape, kw_only=True):
     feedback_forwarding_email_address_identity_arn: str = ""
     configuration_set_name: str = ""
     tenant_name: str = ""
+    endpoint_id: str = ""
+    configuration_overrides: msgspec.Raw = msgspec.Raw()
 
 
 class SendEmail(SendV2):
     content: Content
     destination: Destination = msgspec.field(default_factory=Destination)
     email_tags: Pairs = []
+    list_management_options: msgspec.Raw = msgspec.Raw()
 
 
 class ReplacementTemplate(Shape):
@@ -174,10 +205,63 @@ class Identities(Shape):
     identities: Annotated[list[Name], Meta(max_length=100)] = []
 
 
-class ListIdentities(Shape):
-    identity_type: str = ""
-    max_items: str = ""
+class Identity(Shape):
+    identity: Name
+
+
+class ListV1(Shape):
+    max_items: str = "0"
     next_token: str = ""
+
+
+class ListIdentities(ListV1):
+    identity_type: str = ""
+
+
+class List(Shape):
+    page_size: int = 0
+    next_token: str = ""
+
+
+class Named(Shape):
+    """The input of an operation of version 2 whose path ends with a resource's name."""
+
+    name: str = ""
+
+
+class ConfigurationSet(Shape, forbid_unknown_fields=False):
+    """A configuration set has no effect, so its fields are ignored."""
+
+
+TemplateName = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9_-]{1,64}\Z")]
+
+
+class TemplateNameV1(Shape):
+    template_name: TemplateName
+
+
+class TemplateV1(TemplateNameV1):
+    subject_part: TemplateText = ""
+    text_part: TemplateText = ""
+    html_part: TemplateText = ""
+
+    @property
+    def parts(self) -> list[str]:
+        return [self.subject_part, self.text_part, self.html_part]
+
+
+class PutTemplateV1(Shape):
+    template: TemplateV1
+
+
+class CreateTemplate(Shape):
+    template_name: TemplateName
+    template_content: TemplateContent
+    tags: msgspec.Raw = msgspec.Raw()
+
+
+class UpdateTemplate(Named, kw_only=True):
+    template_content: TemplateContent
 
 
 class CreateIdentity(Shape):
@@ -194,7 +278,13 @@ async def decode_json(http: Request, shape: type[T]) -> T:
     if quotes > 2 * JSON_STRINGS_MAX:
         raise ValueError(f"A request has at most {JSON_STRINGS_MAX} strings.")
     await asyncio.sleep(0)
-    return msgspec.json.decode(http.body or b"{}", type=shape)
+    if shape is List and http.method == "GET":
+        return msgspec.convert(dict(parse_qsl(http.query)), shape, strict=False)
+    decoded = msgspec.json.decode(http.body or b"{}", type=shape)
+    if isinstance(decoded, Named):
+        _, _, name = http.target.partition("?")[0].rpartition("/")
+        decoded.name = unquote(name)
+    return decoded
 
 
 async def decode_form(http: Request, shape: type[T], yielder: CooperativeYielder) -> T:

@@ -7,6 +7,7 @@ and a FIFO queue discards a repeated batch, which keeps groups in order.
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Collection
 from functools import partial
 from itertools import chain, islice, takewhile, zip_longest
@@ -55,11 +56,14 @@ class Dispatcher:
         public_url: str,
         results: Counter,
         repeat_delivery: RepeatDelivery,
+        *,
+        dead_letter_errors: bool = False,
     ) -> None:
         """Creates the dispatcher of one term. `results` counts attempts by their label `result`."""
         self._store = store
         self._state = store.shard.state
         self._results = results
+        self._dead_letter_errors = dead_letter_errors
         self._retries = Retries(store.random)
         self._sender = MessageSender(store, sender, self._retries, public_url, repeat_delivery)
         self._wakeups = Wakeups(store.now_ms)
@@ -237,7 +241,7 @@ class Dispatcher:
                 retry = Delivery(delivery.sequence, delivery.retries + 1, due_ms)
                 attempts.append(Attempt(delivery, retry))
             elif is_notification:
-                undeliverable.append(delivery)
+                undeliverable.append((delivery, failure))
             else:
                 attempts.append(Attempt(delivery))
         if undeliverable:
@@ -246,15 +250,21 @@ class Dispatcher:
         return attempts, error
 
     async def _move_to_dead_letter_queue(
-        self, subscription: Subscription, deliveries: list[Delivery], error: str
+        self, subscription: Subscription, deliveries: list[tuple[Delivery, DeliveryFailed]], error: str
     ) -> tuple[list[Attempt], str]:
         attempts = []
         failures = []
-        for delivery in deliveries:
-            failure = await self._send_dead_letter(subscription, delivery)
+        moved = defaultdict[str, int](int)
+        for delivery, cause in deliveries:
+            failure = await self._send_dead_letter(subscription, delivery, cause)
             attempts.append(Attempt(delivery, is_discarded=failure is not None))
-            if failure is not None:
+            if failure is None:
+                moved[str(cause)] += 1
+            else:
                 failures.append(failure)
+        for reason, count in moved.items():
+            fields = {"subscription": subscription.arn, "messages": count, "reason": reason}
+            _log.warning("undeliverable SNS messages were moved to the dead-letter queue", extra=fields)
         self._results.labels("dead-lettered").inc(len(deliveries) - len(failures))
         if failures:
             if subscription.dead_letter_queue:
@@ -264,18 +274,29 @@ class Dispatcher:
             _log.warning("undeliverable SNS messages were discarded", extra=fields)
         return attempts, error
 
-    async def _send_dead_letter(self, subscription: Subscription, delivery: Delivery) -> DeliveryFailed | None:
+    async def _send_dead_letter(
+        self, subscription: Subscription, delivery: Delivery, cause: DeliveryFailed
+    ) -> DeliveryFailed | None:
         """Returns None if the dead-letter queue has accepted a message, as raw text or as a document.
 
         It may reject one form for the same reason as the subscribed queue, such as a character or the size.
         """
-        send = partial(self._sender.send_to_queue, due=[delivery], bytes_max=0, is_dead_letter=True)
+        send_unchanged = partial(self._sender.send_to_queue, due=[delivery], bytes_max=0, is_dead_letter=True)
+
+        async def send(form: Subscription, queue: str) -> DeliveryFailed | None:
+            if self._dead_letter_errors:
+                _, failure = await send_unchanged(form, queue, cause=cause)
+                if failure is None or failure.is_target_missing:
+                    return failure
+            _, failure = await send_unchanged(form, queue)  # The error's attributes can exceed the queue's limits.
+            return failure
+
         while queue := self._sender.current(subscription).dead_letter_queue:
-            _, failure = await send(subscription, queue)
+            failure = await send(subscription, queue)
             if failure is not None and not failure.is_target_missing:
                 opposite_raw = "false" if subscription.is_raw else "true"
                 other_form = replace(subscription, attributes={"RawMessageDelivery": opposite_raw})
-                _, failure = await send(other_form, queue)
+                failure = await send(other_form, queue)
             # A failure is final unless the redrive policy has changed during the request.
             if failure is None or queue == self._sender.current(subscription).dead_letter_queue:
                 return failure

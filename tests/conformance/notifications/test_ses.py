@@ -70,7 +70,57 @@ def test_every_identity_is_verified(aws):
     identity = v2.create_email_identity(EmailIdentity="example.test", Tags=[{"Key": "a", "Value": "b"}])
     assert (identity["IdentityType"], identity["VerifiedForSendingStatus"]) == ("DOMAIN", True)
     assert ses.get_send_quota()["MaxSendRate"] == v2.get_account()["SendQuota"]["MaxSendRate"] > 0
-    assert ses.list_identities(IdentityType="Domain", MaxItems=5)["Identities"] == []
+    assert ses.list_identities(IdentityType="Domain", MaxItems=5)["Identities"] == ["example.test"]
+    assert ses.list_verified_email_addresses()["VerifiedEmailAddresses"] == ["a@example.test"]
+    assert v2.get_email_identity(EmailIdentity="a@example.test")["VerificationStatus"] == "SUCCESS"
+    ses.delete_identity(Identity="example.test")
+    assert [each["IdentityName"] for each in v2.list_email_identities()["EmailIdentities"]] == ["a@example.test"]
+    v2.delete_email_identity(EmailIdentity="a@example.test")
+    ses.delete_verified_email_address(EmailAddress="a@example.test")
+    assert failure_of(v2.get_email_identity, EmailIdentity="a@example.test") == ("NotFoundException", 404)
+
+
+def test_both_versions_share_the_templates(aws, to):
+    ses = aws.client("ses")
+    v2 = aws.client("sesv2")
+    first = {"TemplateName": "first", "SubjectPart": "Old", "HtmlPart": "<p>a & b\r\n</p>"}
+    ses.create_template(Template=first)
+    assert ses.get_template(TemplateName="first")["Template"] == first
+    assert failure_of(ses.create_template, Template=first) == ("AlreadyExists", 400)
+    content = {"Subject": "{{#each names}}{{this}};{{/each}}", "Text": "Hi"}
+    v2.update_email_template(TemplateName="first", TemplateContent=content)
+    v2.create_email_template(TemplateName="second", TemplateContent=content)
+    assert v2.get_email_template(TemplateName="first")["TemplateContent"] == content
+    page = v2.list_email_templates(PageSize=1)
+    assert [each["TemplateName"] for each in page["TemplatesMetadata"]] == ["first"]
+    assert [each["Name"] for each in ses.list_templates(NextToken=page["NextToken"])["TemplatesMetadata"]] == ["second"]
+
+    destination = {"ToAddresses": [to]}
+    tags = [{"Name": "a", "Value": "b"}]
+    entries = [{"Destination": destination, "ReplacementTags": tags}, {"Destination": {"ToAddresses": ["invalid"]}}]
+    statuses = ses.send_bulk_templated_email(
+        Source=SHOP, Template="first", DefaultTemplateData='{"names": [1, 2]}', DefaultTags=tags, Destinations=entries
+    )["Status"]
+    assert [each["Status"] for each in statuses] == ["Success", "InvalidParameterValue"]
+    template = {"TemplateArn": "arn:aws:ses:us-east-1:000000000000:template/second", "TemplateData": '{"names": [3]}'}
+    options = {"ListManagementOptions": {"ContactListName": "readers"}}
+    v2.send_email(FromEmailAddress=SHOP, Destination=destination, Content={"Template": template}, **options)
+    assert [each["Subject"] for each in found(aws, to)] == ["3;", "1;2;"]
+
+    ses.delete_template(TemplateName="first")
+    v2.delete_email_template(TemplateName="second")
+    assert failure_of(ses.update_template, Template=first) == ("TemplateDoesNotExist", 400)
+    assert failure_of(v2.delete_email_template, TemplateName="second") == ("NotFoundException", 404)
+
+
+def test_statistics_count_the_recipients_of_ses(aws, to):
+    ses = aws.client("ses")
+    before = ses.get_send_quota()["SentLast24Hours"]
+    ses.create_configuration_set(ConfigurationSet={"Name": "any"})
+    ses.send_email(Source=SHOP, Destination={"ToAddresses": [to], "BccAddresses": [new_address()]}, Message=MESSAGE)
+    MailClient(aws.env).send(b"Subject: SMTP\r\n\r\n")
+    assert ses.get_send_quota()["SentLast24Hours"] == before + 2
+    assert sum(each["DeliveryAttempts"] for each in ses.get_send_statistics()["SendDataPoints"]) == before + 2
 
 
 def test_errors_are_in_the_format_of_each_version(aws):
@@ -78,7 +128,7 @@ def test_errors_are_in_the_format_of_each_version(aws):
     v2 = aws.client("sesv2")
     assert failure_of(send, client=ses, to="invalid") == ("InvalidParameterValue", 400)
     assert failure_of(send, client=v2, to="invalid") == ("BadRequestException", 400)
-    assert failure_of(ses.list_templates) == ("InvalidAction", 400)
+    assert failure_of(ses.list_receipt_rule_sets) == ("InvalidAction", 400)
     assert failure_of(v2.list_contact_lists) == ("UnknownOperationException", 404)
 
 

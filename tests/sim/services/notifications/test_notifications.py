@@ -18,7 +18,30 @@ from tests.sim.services.test_backup_in_transit import assert_detects, assert_pas
 ORDER = ["notifications", "broker"]
 
 
-def test_messages_that_were_undelivered_in_the_backup_are_delivered_after_the_restore(monkeypatch):
+@pytest.fixture
+def restored_templates(monkeypatch):
+    """Creates an SES template before the backup, and collects the responses to GetTemplate after the restore."""
+    prepare = NotificationsRestoreCheck.prepare
+    find_problem = NotificationsRestoreCheck.find_problem
+    restored = []
+
+    async def create_template(check):
+        await prepare(check)
+        template = {"Template.TemplateName": "welcome", "Template.SubjectPart": "Hello"}
+        await check._client.attempt("CreateTemplate", template, "ses")
+
+    async def read_template(check):
+        problem = await find_problem(check)
+        _, body = await check._client.attempt("GetTemplate", {"TemplateName": "welcome"}, "ses")
+        restored.append(body)
+        return problem
+
+    monkeypatch.setattr(NotificationsRestoreCheck, "prepare", create_template)
+    monkeypatch.setattr(NotificationsRestoreCheck, "find_problem", read_template)
+    return restored
+
+
+def test_a_backup_has_the_undelivered_messages_and_the_templates(monkeypatch, restored_templates):
     verify = NotificationsRestoreCheck.verify
     pending = []
     prepare = MessageSender._rendering
@@ -41,6 +64,7 @@ def test_messages_that_were_undelivered_in_the_backup_are_delivered_after_the_re
     monkeypatch.setattr(NotificationsRestoreCheck, "verify", release_and_verify)
     assert_passes(check_backup(monkeypatch, "notifications", ORDER, record_backlog))
     assert min(pending) >= 20
+    assert b"<SubjectPart>Hello</SubjectPart>" in restored_templates[-1]
 
 
 def test_reading_the_inbox_first_loses_deliveries(monkeypatch):

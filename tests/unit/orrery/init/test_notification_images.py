@@ -11,9 +11,9 @@ from tests.unit.orrery.init.compose_files import convert, write
         ("image: axllent/mailpit, ports: [1025:1025, 8025:8025]", "standard", "console replaces Mailpit's"),
         ("image: axllent/mailpit, ports: [26:2525], command: --smtp 0.0.0.0:2525", {"smtp": 26}, "on port 26;"),
         ("image: axllent/mailpit, environment: {MP_UI_BIND_ADDR: ':8030', MP_WEBROOT: a}", {"mail": 8030}, "WEBROOT"),
-        ("image: mailhog/mailhog, ports: [1026:1025, 1080:8025]", {"smtp": 1026, "mail": 1080}, "MailHog's HTTP API"),
-        ("image: maildev/maildev, environment: [MAILDEV_OUTGOING_HOST=a]", "standard", "never relays"),
-        ("image: maildev/maildev, ports: [2525:25, 1080:80]", {"smtp": 2525, "mail": 1080}, "MailDev's HTTP API"),
+        ("image: mailhog/mailhog, ports: [1026:1025, 1080:8025]", {"smtp": 1026, "mail": 1080}, "replaces MailHog's"),
+        ("image: maildev/maildev, environment: [MAILDEV_OUTGOING_HOST=a]", {"mail": 1080}, "never relays"),
+        ("image: maildev/maildev, ports: [2525:25, 1080:80]", {"smtp": 2525, "mail": 1080}, "replaces MailDev's"),
         ("image: maildev/maildev:1.1.0", {"smtp": 25}, "on port 25;"),
         ("image: dockage/mailcatcher:0.9, ports: [1080:1080]", {"mail": 1080}, "MailCatcher's HTTP API"),
         ("image: rnwood/smtp4dev, ports: [2525:25, 80:80, 1143:143]", {"smtp": 2525}, "not served: 80, 1143"),
@@ -43,6 +43,11 @@ def test_mail_catchers(container, ports, note, capsys):
 def test_auth_is_offered_if_the_catcher_offers_it(container, offers_auth):
     project = convert(f"services: {{mail: {{{container}}}}}")
     assert project.get("settings", {}).get("notifications.mail.offers_auth", True) is offers_auth
+
+
+def test_mailhog_keeps_its_list_of_messages():
+    project = convert("services: {mail: {image: mailhog/mailhog}}")
+    assert project["settings"] == {"notifications.mail.lists_as_mailhog": True}
 
 
 def test_an_application_gets_the_addresses_of_its_mailpit(capsys):

@@ -16,8 +16,10 @@ from runtime.pacing import CooperativeYielder
 from services.notifications.ses import shapes
 from services.notifications.ses.api import LARGE_REQUESTS_MAX, SesApi
 from services.notifications.ses.message import parse_address, raw_mail
+from services.notifications.ses.state import ResourceStore
 from tests.unit.cluster.aws.fixed_user import FixedUser
 from tests.unit.cluster.pipeline.standalone import new_pipeline
+from tests.unit.services.notifications.mail.test_inbox import new_inbox
 
 ENVELOPE = {"FromEmailAddress": "shop@example.test", "Destination": {"ToAddresses": ["ann@example.test"]}}
 FORM = {
@@ -35,7 +37,14 @@ class Client:
         self.stored = []
         self.turns = asyncio.Lock()
         randomness = SimpleNamespace(bytes=random.Random(1).randbytes)
-        self._api = SesApi(new_pipeline(), FixedUser(), randomness, self, SimpleNamespace(wall_s=lambda: 1e9))
+        self.is_upgraded = True
+        self.inbox = new_inbox()
+        self.resources = ResourceStore(self.inbox, self._is_supported)
+        clock = SimpleNamespace(wall_s=lambda: 1e9)
+        self._api = SesApi(new_pipeline(), FixedUser(), randomness, self, clock, self.resources)
+
+    async def _is_supported(self, _feature):
+        return self.is_upgraded
 
     async def add(self, raw, sender, recipients, *, user, message_id):
         self.stored.append((raw, sender, recipients))
@@ -121,15 +130,14 @@ async def test_a_message_has_its_texts_headers_and_attachments():
         *({"Content": simple(Attachments=[attachment(**{name: INJECTION})])} for name in ("ContentType", "ContentId")),
         {"Content": template({"name": INJECTION}, Subject="{{name}}")},
         {"Content": template({}, Text="{{missing}}")},
-        {"Content": template({"a": [1]}, Text="{{#each a}}{{/each}}")},
         {"Content": template({"a": "x" * 100_000}, Text="{{a}}" * 1000)},
         {"Content": template({"a": 10**4000}, Text="{{a}}" * 5000)},
-        {"Content": {"Template": {"TemplateName": "stored"}}},
+        {"Content": {"Template": {}}},
         {"Content": {"Template": {"TemplateContent": {}, "TemplateData": '{"a":' * 50_000}}},
         {"Content": {**simple(), "Raw": {"Data": ""}}},
         {"Content": {"Raw": {"Data": b64encode(b"To: " + b"(" * 5000).decode()}}, "Destination": {}},
         {"ReplyToAddresses": [""] * 30_000},
-        {"ListManagementOptions": {"ContactListName": "news"}},
+        {"UnknownField": {}},
     ],
 )
 async def test_invalid_input_stores_nothing(changes):
@@ -281,7 +289,7 @@ async def test_the_parameters_of_older_signatures_are_ignored():
     assert (await Client().post("/", urlencode(form).encode())).status == 200
 
 
-@pytest.mark.parametrize("key", ["TemplateContent", r"\u0054emplateContent"])
+@pytest.mark.parametrize("key", ['"Template"', r'"\u0054emplate"'])
 @pytest.mark.parametrize("operation", ["outbound-bulk-emails", "outbound-emails"])
 async def test_concurrent_requests_with_templates_are_limited(operation, key):
     async def add(*_, user, message_id):
@@ -301,7 +309,7 @@ async def test_concurrent_requests_with_templates_are_limited(operation, key):
     }
     if operation == "outbound-emails":
         fields = ENVELOPE | {"Content": fields["DefaultContent"]}
-    body = json.dumps(fields).replace("TemplateContent", key).encode()
+    body = json.dumps(fields).replace('"Template"', key).encode()
     responses = await asyncio.gather(*(client.post(f"/v2/email/{operation}", body) for _ in range(10)))
     assert ([each.status for each in responses], max(active)) == ([200] * 10, LARGE_REQUESTS_MAX)
 

@@ -1,0 +1,68 @@
+"""Handlebars templates, their limits, and the stored resources."""
+
+import pytest
+
+from services.notifications.mail.state import InboxState
+from services.notifications.ses import state, templates
+from tests.unit.services.notifications.ses.test_ses_api import ENVELOPE, Client, template
+
+NESTED_LOOPS = "{{#each @root.a}}" * 6 + "{{/each}}" * 6
+
+
+async def test_blocks_and_inline_partials_are_rendered_without_escaping():
+    client = Client()
+    text = '{{#*inline "row"}}{{@index}}={{name}};{{/inline}}{{#each a}}{{> row}}{{/each}}{{#if b}}b{{else}}-{{/if}}'
+    await client.send(**ENVELOPE, Content=template({"a": [{"name": "<é>"}, {"name": 2}]}, Text=text + "{{log a}}"))
+    assert client.last.get_content() == "0=<é>;1=2;-"
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("{{a.__class__}}", "a.__class__ is not defined"),
+        ("{{#each a}}", "unclosed block"),
+        ("{{/}}", "cannot be rendered"),
+        ('{{#*inline "p"}}{{> p}}{{/inline}}{{> p}}', "depth"),
+        ("{{#each a}}{{@root.big}}{{/each}}", "at most 4194304 characters"),
+        ("{{#each a}}{{#each @root.a}}{{@root.big}}{{/each}}{{/each}}", "256 MiB"),
+    ],
+)
+async def test_an_invalid_or_excessive_template_is_rejected_with_its_cause(text, message):
+    client = Client()
+    status, output = await client.send(**ENVELOPE, Content=template({"a": [0] * 60, "big": "x" * 100_000}, Text=text))
+    assert (status, client.stored) == (400, [])
+    assert message in output["Message"]
+
+
+@pytest.mark.slow
+async def test_the_entries_of_a_request_share_one_time_limit(monkeypatch):
+    monkeypatch.setattr(templates, "CPU_S_MAX", 1)
+    client = Client()
+    _, output = await client.send(
+        "outbound-bulk-emails",
+        FromEmailAddress="shop@example.test",
+        DefaultContent=template({"a": [0] * 100}, Text=NESTED_LOOPS),
+        BulkEmailEntries=[{"Destination": ENVELOPE["Destination"]}] * 50,
+    )
+    assert all("1 s of CPU time" in each["Error"] for each in output["BulkEmailEntryResults"])
+
+
+async def test_the_size_limit_counts_replacements_and_deletions_and_survives_a_restart(monkeypatch):
+    monkeypatch.setattr(state, "RESOURCES_BYTES_MAX", 2 * state.RESOURCE_BYTES_MIN)
+    client = Client()
+    statuses = [(await client.send("templates", TemplateName=name, TemplateContent={}))[0] for name in "aabc"]
+    assert statuses == [200, 400, 200, 400]
+    await client.resources.put("template", "a", ["new", "", ""], "present")
+    assert await client.resources.delete("template", "b")
+    current = client.inbox.shard.state
+    reopened = InboxState(current.engine)
+    assert (reopened.resources, reopened.resource_bytes) == (current.resources, state.RESOURCE_BYTES_MIN)
+    assert current.resource_bytes == reopened.resource_bytes
+
+
+async def test_nothing_is_stored_while_an_older_member_runs():
+    client = Client()
+    client.is_upgraded = False
+    assert (await client.send("templates", TemplateName="a", TemplateContent={}))[0] == 503
+    assert (await client.send("identities", EmailIdentity="a@example.test"))[0] == 200
+    assert client.inbox.shard.state.resources == {}
