@@ -45,8 +45,11 @@ def _missing_call(entry: LogEntry) -> str:
         return resource
     if entry.code not in _MISSING_OPERATION_CODES:
         return ""
-    operation = resource if entry.operation == UNKNOWN else entry.operation
-    return f"{entry.protocol} {operation}"
+    if entry.operation != UNKNOWN:
+        return f"{entry.protocol} {entry.operation}"
+    if entry.protocol == "s3":  # Its resource is the bucket or the object. That of the others names the operation.
+        return f"an s3 operation on {resource}"
+    return f"{entry.protocol} {resource}"
 
 
 def describe_missing_calls(script: str, names: list[str]) -> str:
