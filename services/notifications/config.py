@@ -37,8 +37,6 @@ class NotificationsSection(ReplicationSection, frozen=True, forbid_unknown_field
     services."""
     public_url: str = ""
     """The address of SNS in the links of delivered messages. If empty, the one at which a subscription was created."""
-    dead_letter_errors: bool = False
-    """Whether a dead letter gets the message attributes `ErrorCode` and `ErrorMessage`. Amazon SNS adds none."""
     target_ca_file: str = ""
     """The CA certificates that verify HTTPS subscriptions. Defaults to the system's certificates if empty."""
 

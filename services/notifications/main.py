@@ -140,10 +140,7 @@ class NotificationsService(ShardedService[NotificationsConfig]):
     async def _dispatch(self, _: Shard[SnsState]) -> None:
         url = self.config.notifications.public_url.rstrip("/")
         repeat_delivery = self._sns.faults.repeat_delivery
-        has_errors = self.config.notifications.dead_letter_errors
-        self._dispatcher = Dispatcher(
-            self.store, self._sender, url, self._results, repeat_delivery, dead_letter_errors=has_errors
-        )
+        self._dispatcher = Dispatcher(self.store, self._sender, url, self._results, repeat_delivery)
         try:
             await self._dispatcher.run()
         finally:

@@ -56,14 +56,11 @@ class Dispatcher:
         public_url: str,
         results: Counter,
         repeat_delivery: RepeatDelivery,
-        *,
-        dead_letter_errors: bool = False,
     ) -> None:
         """Creates the dispatcher of one term. `results` counts attempts by their label `result`."""
         self._store = store
         self._state = store.shard.state
         self._results = results
-        self._dead_letter_errors = dead_letter_errors
         self._retries = Retries(store.random)
         self._sender = MessageSender(store, sender, self._retries, public_url, repeat_delivery)
         self._wakeups = Wakeups(store.now_ms)
@@ -241,7 +238,7 @@ class Dispatcher:
                 retry = Delivery(delivery.sequence, delivery.retries + 1, due_ms)
                 attempts.append(Attempt(delivery, retry))
             elif is_notification:
-                undeliverable.append((delivery, failure))
+                undeliverable.append((delivery, error))
             else:
                 attempts.append(Attempt(delivery))
         if undeliverable:
@@ -250,16 +247,17 @@ class Dispatcher:
         return attempts, error
 
     async def _move_to_dead_letter_queue(
-        self, subscription: Subscription, deliveries: list[tuple[Delivery, DeliveryFailed]], error: str
+        self, subscription: Subscription, deliveries: list[tuple[Delivery, str]], error: str
     ) -> tuple[list[Attempt], str]:
+        """Sends dead letters, and logs the reason of each delivery. As in SNS, a dead letter does not contain it."""
         attempts = []
         failures = []
         moved = defaultdict[str, int](int)
-        for delivery, cause in deliveries:
-            failure = await self._send_dead_letter(subscription, delivery, cause)
+        for delivery, reason in deliveries:
+            failure = await self._send_dead_letter(subscription, delivery)
             attempts.append(Attempt(delivery, is_discarded=failure is not None))
             if failure is None:
-                moved[str(cause)] += 1
+                moved[reason] += 1
             else:
                 failures.append(failure)
         for reason, count in moved.items():
@@ -274,29 +272,18 @@ class Dispatcher:
             _log.warning("undeliverable SNS messages were discarded", extra=fields)
         return attempts, error
 
-    async def _send_dead_letter(
-        self, subscription: Subscription, delivery: Delivery, cause: DeliveryFailed
-    ) -> DeliveryFailed | None:
+    async def _send_dead_letter(self, subscription: Subscription, delivery: Delivery) -> DeliveryFailed | None:
         """Returns None if the dead-letter queue has accepted a message, as raw text or as a document.
 
         It may reject one form for the same reason as the subscribed queue, such as a character or the size.
         """
-        send_unchanged = partial(self._sender.send_to_queue, due=[delivery], bytes_max=0, is_dead_letter=True)
-
-        async def send(form: Subscription, queue: str) -> DeliveryFailed | None:
-            if self._dead_letter_errors:
-                _, failure = await send_unchanged(form, queue, cause=cause)
-                if failure is None or failure.is_target_missing:
-                    return failure
-            _, failure = await send_unchanged(form, queue)  # The error's attributes can exceed the queue's limits.
-            return failure
-
+        send = partial(self._sender.send_to_queue, due=[delivery], bytes_max=0, is_dead_letter=True)
         while queue := self._sender.current(subscription).dead_letter_queue:
-            failure = await send(subscription, queue)
+            _, failure = await send(subscription, queue)
             if failure is not None and not failure.is_target_missing:
                 opposite_raw = "false" if subscription.is_raw else "true"
                 other_form = replace(subscription, attributes={"RawMessageDelivery": opposite_raw})
-                failure = await send(other_form, queue)
+                _, failure = await send(other_form, queue)
             # A failure is final unless the redrive policy has changed during the request.
             if failure is None or queue == self._sender.current(subscription).dead_letter_queue:
                 return failure

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from cluster.delivery import DeliveryFailed, SqsMessage
+from cluster.delivery import SqsMessage
 from services.notifications.sns.records import Message, Subscription, sequence_number
 
 if TYPE_CHECKING:
@@ -17,17 +17,6 @@ def _is_reserved(name: str) -> bool:
     return name.lower().startswith(("aws.", "amazon."))
 
 
-def _error_attributes(cause: DeliveryFailed) -> dict[str, tuple[str, str | bytes]]:
-    reason = str(cause)
-    if cause.is_target_missing:
-        code = "AWS.SimpleQueueService.NonExistentQueue"
-    elif reason.startswith("HTTP "):
-        code = reason.removeprefix("HTTP ")
-    else:
-        code = "DeliveryFailed"
-    return {"ErrorCode": ("String", code), "ErrorMessage": ("String", reason)}
-
-
 class Rendering(NamedTuple):
     """The renderer of one subscription's messages."""
 
@@ -37,8 +26,6 @@ class Rendering(NamedTuple):
     """None if the messages are not signed, as in a FIFO topic."""
     links_have_token: bool
     """Whether the link that unsubscribes has the token, because other users can list the subscription's ARN."""
-    cause: DeliveryFailed | None = None
-    """The failure that the attributes of a dead letter name."""
 
     @property
     def subscribe_url(self) -> str:
@@ -97,8 +84,6 @@ class Rendering(NamedTuple):
         attributes = {}
         if self.subscription.is_raw:
             attributes = {name: value for name, value in message.attributes.items() if not _is_reserved(name)}
-        if self.cause is not None:
-            attributes = _error_attributes(self.cause) | attributes
         # A standard queue gets the group of a standard topic's message, but not that of a FIFO topic's.
         group = message.group
         if message.deduplication_id and not self.subscription.endpoint.endswith(".fifo"):

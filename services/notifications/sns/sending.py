@@ -135,20 +135,10 @@ class MessageSender:
         return [Outcome(delivery, failure) for delivery in sent]
 
     async def send_to_queue(
-        self,
-        subscription: Subscription,
-        queue: str,
-        due: list[Delivery],
-        bytes_max: int,
-        is_dead_letter: bool = False,
-        cause: DeliveryFailed | None = None,
+        self, subscription: Subscription, queue: str, due: list[Delivery], bytes_max: int, is_dead_letter: bool = False
     ) -> tuple[list[Delivery], DeliveryFailed | None]:
-        """Sends a prefix of `due` until the queue accepts or permanently rejects it. Returns it, and the rejection.
-
-        The attributes of a dead letter name its `cause`, if there is one.
-        """
+        """Sends a prefix of `due` until the queue accepts or permanently rejects it. Returns it, and the rejection."""
         rendering = await self._rendering(subscription)
-        rendering = rendering._replace(cause=cause)
         failures = 0
         while True:
             if denial := await self._denial(subscription, is_dead_letter=is_dead_letter):

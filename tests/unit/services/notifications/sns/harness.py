@@ -59,10 +59,9 @@ class Sns:
         )
         self.api = SnsApi(new_pipeline(clock=runtime.clock), self.user, self.store)
 
-    def start_dispatcher(self, **options):
+    def start_dispatcher(self):
         results = Counter("results", "", ("result",), registry=CollectorRegistry())
-        dispatcher = Dispatcher(self.store, self, "", results, self.api.faults.repeat_delivery, **options)
-        return asyncio.create_task(dispatcher.run())
+        return asyncio.create_task(Dispatcher(self.store, self, "", results, self.api.faults.repeat_delivery).run())
 
     async def _is_current(self):
         return self.are_users_current
@@ -80,8 +79,6 @@ class Sns:
             raise DeliveryFailed("RESOURCE_EXHAUSTED", retryable=True, is_target_full=True)
         if queue.startswith("missing") or any(each.body == "invalid" or len(each.body) > 1 << 20 for each in messages):
             raise DeliveryFailed("rejected", retryable=False, is_target_missing=queue.startswith("missing"))
-        if any(len(each.attributes) > 10 for each in messages):
-            raise DeliveryFailed("too many attributes", retryable=False)
         self.queues[queue] += messages
 
     async def send(self, target, _message_id, body, timeout_s, public, admit):

@@ -42,30 +42,18 @@ def test_http_retries_follow_the_policy_and_end_in_the_dead_letter_queue():
     simulate(test)
 
 
-@pytest.mark.parametrize("has_errors", [False, True])
-def test_the_error_of_a_dead_letter_is_logged_and_optionally_attached(has_errors, monkeypatch):
+def test_the_error_of_a_dead_letter_is_logged_and_not_attached(monkeypatch):
     reasons = []
     monkeypatch.setattr(dispatcher._log, "warning", lambda _, extra: reasons.append(extra["reason"]))
 
     async def test(sns):
-        sns.dispatcher.cancel()
-        sns.dispatcher = sns.start_dispatcher(dead_letter_errors=has_errors)
         topic = await sns.create_topic("t")
         await sns.subscribe(topic, "http", "http://hook/404", RawMessageDelivery="true", RedrivePolicy=REDRIVE)
-        attributes = {}
-        for number in range(1, 11):
-            prefix = f"MessageAttributes.entry.{number}"
-            attributes[f"{prefix}.Name"] = f"a{number}"
-            attributes[f"{prefix}.Value.DataType"] = "String"
-            attributes[f"{prefix}.Value.StringValue"] = "x"
-        for parameters in ({}, attributes):
-            await sns.publish(topic, "text", **parameters)
-            await sns.drain()
-        first, second = sns.queues["dead"]
-        errors = {"ErrorCode": ("String", "404"), "ErrorMessage": ("String", "HTTP 404")}
-        assert first.attributes == (errors if has_errors else {})
-        assert (second.body, len(second.attributes)) == ("text", 10)
-        assert reasons == ["HTTP 404"] * 2
+        await sns.publish(topic, "text")
+        await sns.drain()
+        (message,) = sns.queues["dead"]
+        assert (message.body, message.attributes) == ("text", {})
+        assert reasons == ["HTTP 404"]
 
     simulate(test)
 
