@@ -192,10 +192,15 @@ class SmtpSession(SMTP):
     async def handle_EHLO(
         self, _: SMTP, session: Session, envelope: Envelope, name: str, lines: list[str]
     ) -> list[str]:
+        """Returns the reply. It omits CRAM-MD5, because clients such as smtplib would prefer it to PLAIN."""
         session.host_name = name
-        if self._port.offers_auth:
-            return lines
-        return [line for line in lines if not line.startswith("250-AUTH")]
+        reply = []
+        for line in lines:
+            if not line.startswith("250-AUTH"):
+                reply.append(line)
+            elif self._port.offers_auth:
+                reply.append(line.replace(" CRAM-MD5", ""))
+        return reply
 
     @syntax("STARTTLS", when="tls_context")
     async def smtp_STARTTLS(self, arg: str) -> None:
@@ -306,7 +311,7 @@ class SmtpSession(SMTP):
         return await self._log_in(self._exchange_digest())
 
     async def _exchange_digest(self) -> AuthResult:
-        """Performs the exchange of RFC 2195. Only a cluster without users offers it, so any digest is accepted."""
+        """Performs the exchange of RFC 2195. Only a cluster without users allows it, so any digest is accepted."""
         nonce = self._port.inbox.random.bytes(8).hex()
         response = await self.challenge_auth(f"<{nonce}@{self.hostname}>")
         if not isinstance(response, bytes):  # The library has sent the error reply.

@@ -29,7 +29,7 @@ def converse(mail, script):
 def test_extensions(mail):
     with mail.smtp() as smtp:
         smtp.ehlo()
-    features = {"size": "26214400", "8bitmime": "", "smtputf8": "", "auth": " CRAM-MD5 LOGIN PLAIN", "help": ""}
+    features = {"size": "26214400", "8bitmime": "", "smtputf8": "", "auth": " LOGIN PLAIN", "help": ""}
     assert smtp.esmtp_features == features
 
 

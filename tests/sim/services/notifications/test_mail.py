@@ -109,6 +109,17 @@ def test_a_node_without_a_quorum_rejects_mail_and_closes_its_connections():
     simulate(test)
 
 
+def test_auth_is_accepted_even_if_it_is_not_offered():
+    async def test(runtime, cluster):
+        connection = await Connection.open(runtime, cluster, cluster.members[0])
+        connection.transport.write(b"EHLO client\r\n")
+        assert b"AUTH" not in await connection.reader.readuntil(b"250 HELP\r\n")
+        assert (await connection.send(b"AUTH PLAIN AGEAYg==")).startswith("235")
+        connection.transport.abort()
+
+    simulate(test, **{"mail.offers_auth": False})
+
+
 def test_full_disks_reject_mail_until_there_is_space():
     async def test(runtime, cluster):
         for host in cluster.members:
