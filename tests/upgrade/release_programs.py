@@ -44,9 +44,15 @@ OUTDATED_TESTS = {
         "tests/conformance/backup/test_backup_commands.py::test_last_backup_metric_survives_restart",
         # It sends malformed requests without permission, and expects status 403 instead of 400.
         "tests/conformance/users/test_s3.py::test_every_operation_denies_clients_without_grants",
-    )
+    ),
+    "0.5": (
+        # It expects that ListIdentities omits an identity that it has created.
+        "tests/conformance/notifications/test_ses.py::test_every_identity_is_verified",
+        # It uses ListTemplates as an operation that is not implemented.
+        "tests/conformance/notifications/test_ses.py::test_errors_are_in_the_format_of_each_version",
+    ),
 }
-"""The tests that pin how an invalid request fails. Release 0.5 has both with other expectations."""
+"""The tests that pin an error or a wrong result. The next release has each of them with other expectations."""
 APPLICATION_TESTS = ("test_cart.py", "test_crawler.py", "test_notes.py", "test_systems.py", "test_thumbnails.py")
 """The tests of the example applications, under `tests/programs`."""
 PYTEST = (sys.executable, "-m", "pytest", "-q")
