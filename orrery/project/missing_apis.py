@@ -35,7 +35,10 @@ def find_missing_calls(directory: ClusterDirectory, state: ClusterState) -> Iter
             with suppress(Unreachable):
                 entries += log.read(_LEASE._replace(record_s=0))
         entries.sort(key=lambda entry: entry.time)
-        names += dict.fromkeys(filter(None, map(_missing_call, entries)))
+        for entry in entries:
+            name = _missing_call(entry)
+            if name and name not in names:
+                names.append(name)
 
 
 def _missing_call(entry: LogEntry) -> str:

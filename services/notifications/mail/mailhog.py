@@ -66,7 +66,9 @@ class MailHogRoutes:
             matches = partial(_has_address, kind, text)
         else:
             raise HttpError(400, "kind must be from, to or containing")
-        return self._page(request, await self._reader.select(await self._inbox.search(), matches))
+        mail_ids = await self._inbox.search()
+        selected = await self._reader.select(mail_ids, matches)
+        return self._page(request, selected)
 
     def _page(self, request: HttpRequest, mail_ids: Sequence[str]) -> Response:
         query = query_of(request)

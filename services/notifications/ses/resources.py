@@ -195,9 +195,8 @@ class ResourceOperations:
         failures = [(name, "0") for name in ("Bounces", "Complaints", "Rejects")]
         points = []
         for time_s, count in sorted(counts.items()):
-            points.append(
-                ("member", [("Timestamp", _format_time(time_s)), ("DeliveryAttempts", str(count)), *failures])
-            )
+            fields = [("Timestamp", _format_time(time_s)), ("DeliveryAttempts", str(count)), *failures]
+            points.append(("member", fields))
         return [("SendDataPoints", points)]
 
 
@@ -231,7 +230,9 @@ def _page(names: Iterable[str], token: str, size: int) -> tuple[list[str], dict[
     if not 0 < size <= PAGE_ITEMS_MAX:
         size = PAGE_ITEMS_MAX
     page = remaining[:size]
-    return page, {"NextToken": page[-1]} if len(remaining) > size else {}
+    if len(remaining) > size:
+        return page, {"NextToken": page[-1]}
+    return page, {}
 
 
 def _format_time(time_s: int) -> str:

@@ -282,7 +282,8 @@ async def decode_json(http: Request, shape: type[T]) -> T:
         return msgspec.convert(dict(parse_qsl(http.query)), shape, strict=False)
     decoded = msgspec.json.decode(http.body or b"{}", type=shape)
     if isinstance(decoded, Named):
-        _, _, name = http.target.partition("?")[0].rpartition("/")
+        path, _, _ = http.target.partition("?")
+        _, _, name = path.rpartition("/")
         decoded.name = unquote(name)
     return decoded
 

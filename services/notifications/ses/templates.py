@@ -43,13 +43,13 @@ class Renderer:
         try:
             subject, text, html = [await _substitute(part, data) for part in parts]
         except _NeedsHandlebars:
-            subject, text, html = await self._render_in_process(parts, data)
+            subject, text, html = await self._render_in_child(parts, data)
         replaced = {header.name.lower() for header in replacement_headers}
         headers = [header for header in template.headers if header.name.lower() not in replaced] + replacement_headers
         body = Body(Text(text) if text else None, Text(html) if html else None)
         return Simple(Text(subject), body, headers, template.attachments)
 
-    async def _render_in_process(self, parts: list[str], data: dict[str, Any]) -> list[str]:
+    async def _render_in_child(self, parts: list[str], data: dict[str, Any]) -> list[str]:
         if self._process is None:
             limits = map(str, (CPU_S_MAX, MEMORY_BYTES_MAX, RENDERED_CHARACTERS_MAX))
             self._process = await asyncio.create_subprocess_exec(
@@ -88,6 +88,8 @@ async def _substitute(text: str, data: dict[str, Any]) -> str:
     await asyncio.sleep(0)
     if text.count("{{") > PLACEHOLDERS_MAX:
         raise ValueError(f"A part of a template has at most {PLACEHOLDERS_MAX} placeholders.")
+    if "\\{{" in text:  # A backslash escapes a tag.
+        raise _NeedsHandlebars
     pieces = _PLACEHOLDER.split(text)  # The odd indexes hold the placeholders.
     # The text of each scalar is cached by identity, because converting a long integer takes quadratic time.
     scalars: dict[int, str] = {}

@@ -16,6 +16,12 @@ async def test_blocks_and_inline_partials_are_rendered_without_escaping():
     assert client.last.get_content() == "0=<é>;1=2;-"
 
 
+async def test_a_backslash_escapes_a_placeholder():
+    client = Client()
+    await client.send(**ENVELOPE, Content=template({"a": 1}, Text=r"\{{a}} {{a}}"))
+    assert client.last.get_content() == "{{a}} 1"
+
+
 @pytest.mark.parametrize(
     ("text", "message"),
     [
