@@ -6,7 +6,7 @@ from ipaddress import ip_network
 from prometheus_client import Counter, Gauge
 
 from cluster.aws.authentication import AwsAuthenticator
-from cluster.aws.classifier import find_api
+from cluster.aws.classifier import find_api, is_localstack_inbox_route
 from cluster.aws.endpoint import BODY_BYTES_MAX, AwsEndpoint
 from cluster.delivery import TargetSender
 from cluster.jobs import spawn_job
@@ -14,6 +14,7 @@ from cluster.pb.orrery.notifications.v1 import notifications_pb2
 from cluster.replica.idle_memory import release_when_idle
 from cluster.replica.shards import Shard
 from cluster.service import Process
+from cluster.service.features import Features
 from cluster.service.sharded import ShardedService
 from net.http import HttpLimits, Request, Response
 from net.rpc.factories import RpcOptions
@@ -23,10 +24,13 @@ from services.notifications.api.admin import NotificationsApi
 from services.notifications.api.sns import REQUEST_BYTES_MAX, SnsApi
 from services.notifications.config import NotificationsConfig
 from services.notifications.mail.config import IDLE_LOG_BYTES_MAX
+from services.notifications.mail.localstack import LocalStackApi
+from services.notifications.mail.routes import MessageReader
 from services.notifications.mail.service import MailService
 from services.notifications.permissions import PERMISSIONS
 from services.notifications.ses.api import SesApi
 from services.notifications.ses.shapes import V2_PREFIX
+from services.notifications.ses.state import SES_RESOURCES, ResourceStore
 from services.notifications.sns.dispatcher import Dispatcher
 from services.notifications.sns.state import SnsState
 from services.notifications.sns.store import TopicStore
@@ -35,6 +39,7 @@ from storage.lsm.options import LsmOptions
 SNS_GROUP = 1
 INBOX_GROUP = 2
 """A backup reads the groups in this order, so a message that has left the first is in the second."""
+FEATURES = Features("orrery.notifications.v1.Features", "List", (SES_RESOURCES,))
 AWS_LIMITS = HttpLimits(body_bytes_max=BODY_BYTES_MAX, idle_s_max=300.0)
 ENGINE_OPTIONS = LsmOptions(memtable_bytes_max=4 << 20, block_cache_bytes=8 << 20, row_cache_bytes=1 << 20)
 
@@ -88,7 +93,10 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         NotificationsApi(self.store, self._port.server)
         authenticator = AwsAuthenticator(process, self.config.aws)
         self._sns = SnsApi(process.pipeline, authenticator, self.store)
-        self._ses = SesApi(process.pipeline, authenticator, runtime.random, self.mail.inbox, runtime.clock)
+        FEATURES.register_rpc(self.internal_port.server)
+        resources = ResourceStore(self.mail.inbox, self.create_feature_gate(FEATURES).is_supported)
+        self._ses = SesApi(process.pipeline, authenticator, runtime.random, self.mail.inbox, runtime.clock, resources)
+        self._localstack = LocalStackApi(process.pipeline, MessageReader(self.mail.inbox, process.budget))
         endpoint = AwsEndpoint(process, self.config, self.name, self._sns, AWS_LIMITS, handler=self._serve_aws)
         endpoint.listen(self.config.notifications.sns_listen)
         for name, description, read in (
@@ -122,6 +130,8 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         return self.process.users is None or await self.process.users.replica.is_current()
 
     def _serve_aws(self, http: Request) -> Awaitable[Response]:
+        if self.process.dev.enabled and is_localstack_inbox_route(http.target):
+            return self._localstack(http)
         api = find_api(http.method, http.target, http.headers.get, http.body)
         if api == "ses" or http.target.startswith(V2_PREFIX):
             return self._ses(http)

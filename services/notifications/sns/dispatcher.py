@@ -7,6 +7,7 @@ and a FIFO queue discards a repeated batch, which keeps groups in order.
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Collection
 from functools import partial
 from itertools import chain, islice, takewhile, zip_longest
@@ -237,7 +238,7 @@ class Dispatcher:
                 retry = Delivery(delivery.sequence, delivery.retries + 1, due_ms)
                 attempts.append(Attempt(delivery, retry))
             elif is_notification:
-                undeliverable.append(delivery)
+                undeliverable.append((delivery, error))
             else:
                 attempts.append(Attempt(delivery))
         if undeliverable:
@@ -246,15 +247,22 @@ class Dispatcher:
         return attempts, error
 
     async def _move_to_dead_letter_queue(
-        self, subscription: Subscription, deliveries: list[Delivery], error: str
+        self, subscription: Subscription, deliveries: list[tuple[Delivery, str]], error: str
     ) -> tuple[list[Attempt], str]:
+        """Sends dead letters, and logs the reason of each delivery. As in SNS, a dead letter does not contain it."""
         attempts = []
         failures = []
-        for delivery in deliveries:
+        moved = defaultdict[str, int](int)
+        for delivery, reason in deliveries:
             failure = await self._send_dead_letter(subscription, delivery)
             attempts.append(Attempt(delivery, is_discarded=failure is not None))
-            if failure is not None:
+            if failure is None:
+                moved[reason] += 1
+            else:
                 failures.append(failure)
+        for reason, count in moved.items():
+            fields = {"subscription": subscription.arn, "messages": count, "reason": reason}
+            _log.warning("undeliverable SNS messages were moved to the dead-letter queue", extra=fields)
         self._results.labels("dead-lettered").inc(len(deliveries) - len(failures))
         if failures:
             if subscription.dead_letter_queue:

@@ -10,7 +10,7 @@ import pytest
 
 from cluster.delivery import DeliveryFailed, TargetSender
 from net.http import HttpServer, Response
-from services.notifications.sns import signing, state
+from services.notifications.sns import dispatcher, signing, state
 from services.notifications.sns.delivery_policy import POLICY_CHARACTERS_MAX
 from services.notifications.sns.records import Subscription
 from services.notifications.sns.state import DEDUPLICATION, MESSAGE_BYTES, RECORD_BYTES_MIN, SnsState
@@ -38,6 +38,22 @@ def test_http_retries_follow_the_policy_and_end_in_the_dead_letter_queue():
         assert sns.bodies("dead") == ["a", "a"]
         listing = await sns.call("ListSubscriptions")
         assert {each.text.partition("@")[0] for each in listing.iterfind(".//{*}Endpoint")} == {"http://ann:****"}
+
+    simulate(test)
+
+
+def test_the_error_of_a_dead_letter_is_logged_and_not_attached(monkeypatch):
+    reasons = []
+    monkeypatch.setattr(dispatcher._log, "warning", lambda _, extra: reasons.append(extra["reason"]))
+
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        await sns.subscribe(topic, "http", "http://hook/404", RawMessageDelivery="true", RedrivePolicy=REDRIVE)
+        await sns.publish(topic, "text")
+        await sns.drain()
+        (message,) = sns.queues["dead"]
+        assert (message.body, message.attributes) == ("text", {})
+        assert reasons == ["HTTP 404"]
 
     simulate(test)
 
