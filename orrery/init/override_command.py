@@ -8,7 +8,7 @@ from orrery.container.image import build_command
 from orrery.container.stack import OVERRIDE_FILE, Stack
 from orrery.init.compose_program import load_project_files
 from orrery.init.container import ComposeProject
-from orrery.init.draft import Replacement
+from orrery.init.draft import Replacement, Task
 from orrery.init.override_file import format_override
 from orrery.init.override_plan import OverridePlan, mount_init_files, plan_override
 from orrery.project.file import parse_project, validate_resources
@@ -54,21 +54,31 @@ def write_override(names: Sequence[str], format_project: Callable[[Replacement],
 
 
 def _outcome_lines(project: ComposeProject, plan: OverridePlan) -> Iterator[str]:
+    tasks = list(_tasks(project, plan))
+    if tasks:
+        yield "To do:"
+    yield from (f"  {number}. {task}" for number, task in enumerate(tasks, 1))
     width = max(map(len, project.containers), default=0)
-    yield from (f"Correct {problem}" for problem in project.problems)
     if plan.replaced:
         yield "Replaced:"
     for name, part in plan.replaced.items():
         yield f"  {name:<{width}}  {_describe(part)}"
-        yield from (f"  {'':<{width}}  note: {note}" for note in part.notes)
+        yield from (f"  {'':<{width}}  note: {note}" for note in part.notes if not isinstance(note, Task))
     unchanged = [name for name in project.containers if name not in plan.replaced]
     if unchanged:
         yield "Not replaced:"
     for name in unchanged:
         yield f"  {name:<{width}}  {plan.kept.get(name, '')}".rstrip()
-    yield from (f"Note: {note}" for note in plan.total.notes)
+    yield from (f"Note: {note}" for note in plan.total.notes if not isinstance(note, Task))
     if any(project.containers[name].ports for name in plan.replaced):
         yield "Note: the ports of the replaced services are published on 127.0.0.1 only"
+
+
+def _tasks(project: ComposeProject, plan: OverridePlan) -> Iterator[str]:
+    yield from (f"Correct {problem}" for problem in project.problems)
+    for name, part in plan.replaced.items():
+        yield from (f"{name}: {note}" for note in part.notes if isinstance(note, Task))
+    yield from (note for note in plan.total.notes if isinstance(note, Task))
 
 
 def _describe(part: Replacement) -> str:

@@ -18,14 +18,15 @@ from orrery.init.container import ComposeProject, Container
 from orrery.init.draft import NotReplaceable, Replacement
 from orrery.init.images import replace_container
 from orrery.init.plan import make_plan
+from orrery.init.private_values import SECRET_NAME
 from plugin.errors import OperatorError
 
 POSTGRES_MAJOR_LATEST = 18
 DEFAULT_PASSWORD = "postgres"  # noqa: S105 - for a server that had none
 _POSTGRES_MAJOR = re.compile(r"(?::|\bpg|postgresql-)(9|[1-9][0-9])(?![0-9])")
 _WITH_EXTENSIONS = re.compile("postgis|timescale|pgvector|pgvecto-|vectorchord")
-_VARIABLE = re.compile(r'(?<!\$)\$(?:\{(\w++)(?::?[-?][^${}"\\\n]{0,200}+)?\}|(\w++))')
-_SECRET_NAME = re.compile("PASS|PWD|SECRET|AUTH", re.IGNORECASE)
+_UNSAFE_IN_TOML = re.compile(r'["\\$]')
+"""Compose inserts a variable's value into the project file without escapes."""
 _ABOUT_THE_HOST = re.compile(r"this machine|will run the installed|is not installed|PGPASSWORD|add it to `ports`")
 """Matches the notes of `make_plan` that apply only to a cluster on the host."""
 
@@ -175,18 +176,21 @@ def _allow_host_names(plan: OverridePlan, project: ComposeProject) -> None:
 
 def _find_password_sources(plan: OverridePlan, project: ComposeProject) -> None:
     """Finds the passwords that the override can refer to, so that it does not contain them."""
-    expressions: dict[str, list[str]] = {}
-    for text in project.texts:
-        for match in _VARIABLE.finditer(text):
-            value = project.variables.get(match[1] or match[2], "")
-            is_same_in_toml = value.isprintable() and not re.search(r'["\\$]', value)
-            if value and is_same_in_toml:
-                expressions.setdefault(value, []).append(match[0])
-    for part in plan.replaced.values():
+    for name, part in plan.replaced.items():
         for password in part.passwords:
-            # A user name or a database can have the same value.
-            candidates = [each for each in expressions.get(password, ()) if _SECRET_NAME.search(each)]
-            if candidates:
-                plan.password_sources[password] = candidates[0]
+            if expression := _find_expression(project, project.containers[name], password):
+                plan.password_sources.setdefault(password, expression)
         if all(password in plan.password_sources for password in part.passwords):
             part.notes = [note for note in part.notes if not note.startswith("its password is not in")]
+
+
+def _find_expression(project: ComposeProject, server: Container, password: str) -> str:
+    """Returns the reference from which a server's definition gets a password, or an empty string."""
+    for variable in server.variables:
+        value = project.variables.get(variable.name) or variable.default
+        # A user name or a database can have the same value.
+        is_source = variable.file is None and value == password and SECRET_NAME.search(variable.name)
+        is_safe = value.isprintable() and not _UNSAFE_IN_TOML.search(value + variable.default)
+        if is_source and is_safe:
+            return f"${{{variable.name}:-{variable.default}}}" if variable.default else f"${{{variable.name}}}"
+    return ""

@@ -79,10 +79,26 @@ def test_a_replaced_service_waits_for_orrery_and_has_no_volume():
 
 def test_passwords_are_referenced_or_escaped(capsys):
     _, project = override(SHOP)
-    assert project["settings"]["postgres.password"] == "${DB_PASSWORD:?}"
+    assert project["settings"]["postgres.password"] == "${DB_PASSWORD}"
     assert project["settings"]["cache.password"] == "pa$$word"
     assert "hunter2" not in Path("compose.orrery.yml").read_text()
     assert "is now in the project file" not in capsys.readouterr().out
+
+
+def test_a_password_refers_to_the_servers_own_variable():
+    Path(".env").write_text("SECRET_KEY=changethis")
+    _, project = override("""
+    services:
+      app: {build: ., environment: {SECRET_KEY: "${SECRET_KEY}"}}
+      db: {image: "postgres:16", environment: {POSTGRES_PASSWORD: "${DB_PASSWORD:-changethis}"}}
+    """)
+    assert project["settings"]["postgres.password"] == "${DB_PASSWORD:-changethis}"
+
+
+def test_a_copied_password_is_a_task(capsys):
+    Path("db.env").write_text("POSTGRES_PASSWORD=private")
+    override("services: {db: {image: 'postgres:16', env_file: db.env}}")
+    assert "To do:\n  1. db: its password is not in the compose file" in capsys.readouterr().out
 
 
 def test_a_password_that_looks_like_a_number_is_quoted():
