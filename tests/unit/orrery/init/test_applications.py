@@ -179,7 +179,7 @@ def test_a_built_server_is_replaced_unless_its_dockerfile_changes_it(capsys):
           storage: {image: dxflrs/garage}
     """)
     assert project["services"] == ["postgres", "mail"]
-    assert project["hosts"]["catcher"] == {"smtp": 1025}
+    assert project["hosts"]["catcher"] == {"smtp": 1025, "mail": 1080}
     assert project["create"]["databases"] == [{"name": "shop", "init": ["db/schema.sql"]}]
     assert project["settings"]["postgres.parameters"] == ["fsync=off"]
     report = capsys.readouterr().out
@@ -190,7 +190,12 @@ def test_a_built_server_is_replaced_unless_its_dockerfile_changes_it(capsys):
 def test_the_services_of_a_workflow(capsys):
     project = convert(WORKFLOW)
     assert (project["services"], project["ports"]) == (["postgres", "redis", "mail"], {"postgres": 5433})
-    assert project["settings"] == {"postgres.user": "shop", "postgres.database": "tests", "postgres.password": "a$b"}
+    assert project["settings"] == {
+        "postgres.user": "shop",
+        "postgres.database": "tests",
+        "postgres.password": "a$b",
+        "notifications.mail.offers_auth": False,
+    }
     assert project["env"] == {
         "DATABASE_URL": "postgres://shop:a$$b@localhost:5433/tests",
         "REDIS_URL": "redis://localhost:6379/2",
