@@ -22,7 +22,13 @@ pytestmark = pytest.mark.timeout(900)
 
 POSTGRES_MAJOR = int(os.environ.get("ORRERY_POSTGRES", "17"))
 IMAGE = image_tag(POSTGRES_MAJOR)
-APPLICATION = {"image": IMAGE, "init": True, "healthcheck": {"disable": True}, "links": ["db:database"]}
+APPLICATION = {
+    "image": IMAGE,
+    "init": True,
+    "healthcheck": {"disable": True},
+    "links": ["db:database"],
+    "tmpfs": ["/var/lib/orrery"],  # Otherwise, `down` leaves an anonymous volume behind.
+}
 """Orrery's image stands in for an application's, because it has Python and psql."""
 DATABASE_URL = "postgresql://shop:secret@database/shop"
 PYTEST_PACKAGES = ("pytest", "_pytest", "pluggy", "iniconfig", "packaging", "pygments")

@@ -25,7 +25,7 @@ def test_a_tests_own_rule_is_not_taken_for_the_explorers(monkeypatch, logged, co
     node = SimpleNamespace(skip=lambda _: None, read=lambda _: pages.pop() if pages else [])
     response = SimpleNamespace(rules=[SimpleNamespace(id="1", hits=counted)])
     client = SimpleNamespace(add=lambda _: response, clear=lambda: response)
-    monkeypatch.setattr(job_cluster, "ControllerProcess", lambda _: SimpleNamespace(data_dir="", close=lambda: None))
+    monkeypatch.setattr(job_cluster, "ControllerProcess", lambda *_: SimpleNamespace(data_dir="", close=lambda: None))
     monkeypatch.setattr(job_cluster, "local_nodes", lambda _: [node])
     monkeypatch.setattr(job_cluster, "FaultClient", lambda _: client)
     cluster = job_cluster.JobCluster()
