@@ -195,6 +195,14 @@ def raise_open_file_limit() -> None:
             return
 
 
+def limit_process(cpu_s_max: int, memory_bytes_max: int) -> None:
+    """Limits this process's CPU time and, except on macOS, its memory. It leaves no core dump."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    resource.setrlimit(resource.RLIMIT_CPU, (cpu_s_max, cpu_s_max))
+    with suppress(ValueError, OSError):
+        resource.setrlimit(resource.RLIMIT_AS, (memory_bytes_max, memory_bytes_max))
+
+
 def boot_id() -> str:
     """Returns a string that changes whenever the machine boots, or an empty string if the system has none."""
     try:

@@ -5,19 +5,16 @@ the JSON array `[PARTS, DATA]`. Each output line is the array of the rendered pa
 """
 
 import json
-import resource
 import sys
-from contextlib import suppress
 
 from dotpromptz_handlebars import Handlebars
+
+from runtime.platform import limit_process
 
 
 def main(cpu_s_max: int, memory_bytes_max: int, characters_max: int) -> None:
     """Serves the standard input until it ends."""
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    resource.setrlimit(resource.RLIMIT_CPU, (cpu_s_max, cpu_s_max))
-    with suppress(ValueError, OSError):  # macOS does not support this limit.
-        resource.setrlimit(resource.RLIMIT_AS, (memory_bytes_max, memory_bytes_max))
+    limit_process(cpu_s_max, memory_bytes_max)
     handlebars = Handlebars(escape_html=False, strict=True)
     handlebars.register_helper("log", lambda *_: "")  # The built-in helper writes to the standard output.
     for line in sys.stdin.buffer:
