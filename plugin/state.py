@@ -7,6 +7,11 @@ A service that holds application data defines this function in `operations/state
 `variables` are those of `orrery env`. The function changes no data, and raises HttpError or OSError. It omits what
 records only the history of the data, such as revisions, offsets and delivery counts. The explorer masks generated
 values, and splits JSON and other encodings into fields.
+
+A service in which applications keep heartbeats and leases also defines this function. It replaces each stored value
+with the result of `age`, which moves the times in it back:
+
+    async def age_data(api: ServiceApiClient, variables: Mapping[str, str], age: Callable[[bytes], bytes]) -> None
 """
 
 from collections.abc import AsyncIterator, Mapping

@@ -222,14 +222,28 @@ def _is_upset_by_pause(evidence: Evidence) -> bool:
     """Returns whether the pause before a harmless retry can have made the test miss a worker's result or a TTL."""
     if evidence.pause_s < PAUSE_S_MIN or accumulates(evidence.faulted):
         return False
-    return _has_worker(evidence.baseline) or outlasts_expiry(evidence.baseline.requests, DELAY_S_MAX)
+    return _depends_on_worker(evidence) or outlasts_expiry(evidence.baseline.requests, DELAY_S_MAX)
 
 
 def _may_be_repeated_later(evidence: Evidence) -> bool:
     """Returns whether a failed request has lost nothing that a worker's next round could not repair."""
     if accumulates(evidence.faulted) or evidence.is_half_done:
         return False
-    return _has_worker(evidence.baseline)
+    return _depends_on_worker(evidence)
+
+
+def _depends_on_worker(evidence: Evidence) -> bool:
+    return _has_worker(evidence.baseline) or _is_awaited_by_sleep(evidence)
+
+
+def _is_awaited_by_sleep(evidence: Evidence) -> bool:
+    """Returns whether the test only sleeps while a thread or process sends the request, which then needs no polls."""
+    baseline = evidence.baseline
+    position = find_faulted_position(evidence.rule, baseline)
+    if position is None or not baseline.has_sleep or evidence.run.status == "hang":
+        return False
+    is_in_call = any(position in find_positions(baseline, call) for call in baseline.calls)
+    return not is_in_call and position not in baseline.own_requests
 
 
 def _has_worker(baseline: Observation) -> bool:

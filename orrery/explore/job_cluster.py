@@ -5,6 +5,7 @@ import tempfile
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -14,7 +15,8 @@ from cluster.pipeline.faults.rule import Rule
 from cluster.pipeline.log_entry import RECORD_S_MAX, LogEntry
 from orrery.clock.client import advance
 from orrery.explore.planning import find_matches
-from orrery.explore.state.reading import State, read_state
+from orrery.explore.state.aging import age_times
+from orrery.explore.state.reading import State, age_data, read_state
 from orrery.faults.client import FaultClient
 from orrery.project.controller_process import ControllerProcess
 from orrery.requests.cluster_log import local_nodes
@@ -208,6 +210,10 @@ class JobCluster:
     def let_timeouts_elapse(self) -> None:
         """Ends the leases, locks and visibility timeouts of a process that has died."""
         self.advance_clock(TIMEOUTS_S)
+
+    def age_data(self) -> None:
+        """Ends the timeouts that the application measures from the times that it has stored."""
+        age_data(self.data_dir, partial(age_times, age_s=TIMEOUTS_S, now_s=time.time()))
 
     def interrupt(self) -> None:
         """Makes the current and all later requests to the controller fail. Any thread may call it."""

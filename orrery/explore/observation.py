@@ -105,6 +105,8 @@ class Observation:
     """The test's calls in the order of their ends. Only baselines under pytest have them."""
     has_unknown_calls: bool = False
     """Whether `calls` is empty because the suite has run under another trace function, such as that of coverage.py."""
+    has_sleep: bool = False
+    """Whether the code of the test sleeps between its calls. It is known whenever `calls` is."""
     send_times: dict[int, list[float]] = field(default_factory=dict)
     """The Unix times of those runs' writes to Python's sockets, by the socket's local port."""
     limits_duration: bool = False

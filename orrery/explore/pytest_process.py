@@ -63,6 +63,7 @@ class _Trace(msgspec.Struct):
     calls: list[CallRecord] | None = []
     """None if another trace function has prevented their recording."""
     sends: list[tuple[int, float]] = []
+    has_sleep: bool = False
 
 
 class CallObserver(Protocol):
@@ -85,6 +86,8 @@ class PytestProcess:
         self._cluster = cluster
         self._on_wait = on_wait
         self._stacks = Path(cluster.data_dir, "stacks")
+        self._fork_origins = Path(cluster.data_dir, "fork-origins")
+        """The file to which the forks of a test append their origins."""
         self._root_dir = ""
         self._test_pid = 0
         """The process in which a test is running, or 0."""
@@ -232,7 +235,8 @@ class PytestProcess:
                 self._cluster.start_recording(rule)
                 instruction = self._experiment.instruction() if self._experiment else None
                 sender = Rule.parse(rule).sender if rule else ""
-                self._respond(experiment=instruction, sender=sender)
+                self._fork_origins.unlink(missing_ok=True)
+                self._respond(experiment=instruction, sender=sender, fork_origins_path=str(self._fork_origins))
                 return True
             case "origin":
                 self._origins.append(msgspec.convert(message["origin"], Origin))
@@ -259,7 +263,7 @@ class PytestProcess:
         return is_recording
 
     def _end_body(self, run: Observation, trace: _Trace) -> None:
-        origins = trace.origins
+        origins = sorted([*trace.origins, *self._read_fork_origins()], key=attrgetter("time"))
         run.ended = time.time()
         offset_s = run.ended - read_clock()
         for origin in origins:
@@ -268,6 +272,7 @@ class PytestProcess:
         has_real_clock = all(abs(run.ended - origin.time) < CLOCK_DIFFERENCE_S_MAX for origin in origins)
         if has_real_clock:
             attribute_requests(run, origins)
+        run.has_sleep = trace.has_sleep
         run.has_unknown_calls = trace.calls is None
         run.calls = trace.calls or []
         for call in run.calls:
@@ -275,6 +280,16 @@ class PytestProcess:
             call.end_s += offset_s
         for port, sent_s in trace.sends:
             run.send_times.setdefault(port, []).append(sent_s + offset_s)
+
+    def _read_fork_origins(self) -> list[Origin]:
+        """Returns the origins without their functions, because a rule that names one cannot take effect in a fork."""
+        origins = []
+        with suppress(OSError, msgspec.DecodeError):  # The test has no fork, or one is still writing the last line.
+            for line in self._fork_origins.read_bytes().splitlines():
+                origin = msgspec.json.decode(line, type=Origin)
+                origin.sender = Sender(is_own=origin.sender.is_own, is_direct=False)
+                origins.append(origin)
+        return origins
 
     def _fail(self, run: Observation, message: str) -> None:
         if run.failure is None:

@@ -18,6 +18,7 @@ from orrery.explore.observation import Observation
 from orrery.explore.reruns import Baseline, cluster_words, requests_around_fault
 from orrery.explore.results import FINDING_OUTCOMES, Difference, Rerun, RunOutcome
 from orrery.explore.settings import Settings
+from orrery.explore.state.aging import TIMED_RECOVERY, has_reacted_to_age
 from orrery.explore.state.comparison import LONGER_LOG, Expectation, find_log_additions, is_leftover
 from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
 from orrery.explore.state.reading import State
@@ -162,12 +163,24 @@ class _Experiment:
             # A later run on the same cluster reveals the values that depend on the time or on the cluster's ports.
             self._add_references()
             verdict = self._judge(attempt)
-        if verdict.outcome in _REPORTED_OUTCOMES:
-            for _ in range(confirmations):
-                repeat = self._judge(self._attempt(point.rule))
-                if repeat.outcome != verdict.outcome:
-                    return attempt.run, _Verdict("flaky")
-        return attempt.run, verdict
+        if verdict.outcome not in _REPORTED_OUTCOMES:
+            return attempt.run, verdict
+        verdicts = [verdict]
+        for _ in range(confirmations):
+            repeat = self._judge(self._attempt(point.rule))
+            if repeat.outcome != verdict.outcome:
+                return attempt.run, _Verdict("flaky")
+            verdicts.append(repeat)
+        return attempt.run, self._review_with_aged_data(point, verdicts)
+
+    def _review_with_aged_data(self, point: KillPoint, verdicts: Sequence[_Verdict]) -> _Verdict:
+        """Returns the first of the equal verdicts, unless the recovery needs a timeout of its own."""
+        aged = self._judge(self._attempt(point.rule, ages_data=True))
+        if aged.outcome == "tolerated":
+            return aged
+        if has_reacted_to_age([each.differences for each in verdicts], aged.differences):
+            return _Verdict("suspicion", differences=aged.differences, doubt=aged.doubt or TIMED_RECOVERY)
+        return verdicts[0]
 
     def _search_points(self) -> int:
         for _ in range(1 if self._settings.check_command else REFERENCE_RUNS):
@@ -226,10 +239,12 @@ class _Experiment:
             return _Verdict("suspicion", differences=additions, doubt=LONGER_LOG)
         return _Verdict("tolerated")
 
-    def _attempt(self, rule: str, *, recovers: bool = True) -> _Attempt:
+    def _attempt(self, rule: str, *, recovers: bool = True, ages_data: bool = False) -> _Attempt:
         run = self._run_test(rule)
         if rule and not run.hits:
             return _Attempt(run)
+        if ages_data:
+            self._job.cluster.age_data()
         self._job.cluster.let_timeouts_elapse()
         if recovers and self._settings.recover_command:
             failure = self._run_step("the recovery", self._settings.recover_command)

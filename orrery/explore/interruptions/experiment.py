@@ -98,6 +98,8 @@ class Setup:
     has_twin: bool = True
     advances_clock: bool
     """Whether timeouts elapse before the second call, and short TTLs after it."""
+    ages_data: bool = False
+    """Whether the stored times move back before the second call."""
     rule: str = ""
     holds_twin: bool = False
     expires_keys: bool = False
@@ -208,6 +210,8 @@ class Experiment(CallObserver):
         if not self._setup.needs_second_call(record):
             return False
         self._read_first_state()
+        if self._setup.ages_data:
+            self._cluster.age_data()
         if self._setup.advances_clock:
             self._cluster.let_timeouts_elapse()
         elif not self._setup.has_twin:

@@ -1,6 +1,7 @@
 """Performs a trial that interrupts a call, with its reference runs and its confirmations."""
 
 import time
+from collections.abc import Sequence
 
 from orrery.explore.interruptions.experiment import Experiment, Record, Reference, Setup
 from orrery.explore.interruptions.planning import CRASH, FAULT_NAMES, CallTrial
@@ -12,6 +13,7 @@ from orrery.explore.pytest_plugin.connection import DIES
 from orrery.explore.reruns import Baseline, cluster_words, requests_around_fault
 from orrery.explore.results import FINDING_OUTCOMES, Rerun
 from orrery.explore.settings import Settings
+from orrery.explore.state.aging import TIMED_RECOVERY, has_reacted_to_age
 
 REFERENCE_RUNS_MIN = 2
 """The number of equal runs that reveal the generated values."""
@@ -91,16 +93,33 @@ class _TrialRunner:
             if verdict.outcome not in _REPORTED_OUTCOMES:
                 return record, verdict
         assert verdict is not None
+        verdicts = [verdict]
         for _ in range(confirmations):
             repeat = self._interrupt()
             repeated = self._judge_first_call(repeat) or self._judge_data(repeat)
             if (repeated.outcome, _list_places(repeated)) != (verdict.outcome, _list_places(verdict)):
                 return record, Verdict("flaky")
-        return record, verdict
+            verdicts.append(repeated)
+        if self._holds_twin:
+            return record, verdict
+        return record, self._review_with_aged_data(verdicts)
 
-    def _interrupt(self) -> Record:
+    def _review_with_aged_data(self, verdicts: Sequence[Verdict]) -> Verdict:
+        """Returns the first of the equal verdicts, unless the repeat recovers after a timeout of its own."""
+        record = self._interrupt(ages_data=True)
+        if record.state is None:
+            return verdicts[0]
+        aged = self._judge_data(record)
+        if aged.outcome == "tolerated":
+            return aged
+        if has_reacted_to_age([each.differences for each in verdicts], aged.differences):
+            return Verdict("suspicion", aged.differences, doubt=aged.doubt or TIMED_RECOVERY)
+        return verdicts[0]
+
+    def _interrupt(self, *, ages_data: bool = False) -> Record:
         setup = Setup(
             advances_clock=not self._holds_twin,
+            ages_data=ages_data,
             rule=self._trial.fault_rule,
             holds_twin=self._holds_twin,
             expires_keys=self._trial.method == "expiry",

@@ -9,7 +9,6 @@ from __future__ import annotations
 import _socket
 import inspect
 import os
-import re
 import sys
 from asyncio import all_tasks, current_task  # A test may replace these names in their module.
 from collections import Counter
@@ -25,7 +24,7 @@ import pytest
 
 from .connection import read_clock
 from .function_names import name_function
-from .origins import files_of_test, path_in_project
+from .origins import files_of_test, is_test_code, path_in_project
 from .patches import observe_calls
 
 CALLS_MAX = 20_000
@@ -39,7 +38,6 @@ _FRAMEWORK_PACKAGES = frozenset(
         *("anyio", "asgiref", "uvloop", "orrery", __package__),
     }
 )
-_TEST_PATH = re.compile(r"(?:^|/)(?:tests?/|conftest\.py$|test_\w*\.py$)|_test\.py$")
 _ASYNCHRONOUS_FLAGS = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 
@@ -89,6 +87,8 @@ class CallTracer:
         self._current: Call | None = None
         self._background: list[Call] = []
         """The unfinished calls that the test has not waited for. None of them is `_current`."""
+        self.has_sleep = False
+        """Whether a function of the test that has run outside a call refers to `sleep`."""
 
     @contextmanager
     def tracing(self) -> Iterator[None]:
@@ -116,6 +116,7 @@ class CallTracer:
         role = self._role_of(frame)
         if role is _Role.TEST:
             self._test_frames.add(id(frame))
+            self.has_sleep |= "sleep" in frame.f_code.co_names
         if role is not _Role.APPLICATION or _is_resumed_coroutine(frame):
             return None
         caller = self._find_caller(frame)
@@ -171,10 +172,9 @@ class CallTracer:
         return self._roles[path]
 
     def _find_role(self, path: str, module: str) -> _Role:
-        project_path = path_in_project(path, self._root)
-        if path in self._test_files or _TEST_PATH.search(project_path):
+        if is_test_code(path, self._test_files, self._root):
             return _Role.TEST
-        if project_path:
+        if path_in_project(path, self._root):
             return _Role.APPLICATION
         is_standard = path.startswith(("<", _STANDARD_LIBRARY)) and "-packages/" not in path
         package, _, _ = module.partition(".")

@@ -35,6 +35,8 @@ class Connection:
             client.connect(path)
             self._descriptor = client.detach()
         self._lock = threading.RLock()
+        self._open = os.open
+        self._close = os.close
         self._read = os.read
         self._write = os.write
         self._encode = json.JSONEncoder().encode
@@ -45,6 +47,14 @@ class Connection:
         with self._lock:
             while data:
                 data = data[self._write(self._descriptor, data) :]
+
+    def append(self, path: str, value: object) -> None:
+        """Adds a line to a file that Orrery reads. A fork of the test reports in this way, because it lacks the lock."""
+        descriptor = self._open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        try:
+            self._write(descriptor, self._encode(value).encode() + b"\n")
+        finally:
+            self._close(descriptor)
 
     def receive(self) -> dict[str, Any]:
         """Returns the next message, or an empty one if Orrery has closed the socket."""

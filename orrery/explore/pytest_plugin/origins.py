@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _socket
 import inspect
+import re
 import sys
 import weakref
 from asyncio import BaseEventLoop, current_task  # A test may replace these names in their modules.
@@ -29,7 +30,7 @@ CHANGES_MAX = 10_000
 FRAMES_MAX = 100
 """The maximum number of frames that are kept of a stack."""
 _FOREIGN_DIRECTORIES = frozenset({"site-packages", "dist-packages", "pytest_plugin", "orrery_explore"})
-_TEST_DIRECTORIES = frozenset({"test", "testing", "tests"})
+_TEST_PATH = re.compile(r"(?:^|/)(?:tests?/|conftest\.py$|test_\w*\.py$)|_test\.py$")
 _THREAD_ENTRY_POINTS = (("concurrent.futures.thread", "run"), ("threading", "_bootstrap_inner"))
 """The module and name of the methods that run an executor's job and a thread. Their `self` is the job or the thread."""
 _TRANSPORT_PACKAGES = frozenset(
@@ -66,7 +67,7 @@ class Sender(NamedTuple):
     """The code that sends on a socket. The defaults stand for an unknown part of the application."""
 
     is_own: bool = False
-    """Whether the test's file or `conftest.py` sends through a known client library."""
+    """Whether the code of the tests sends through a known client library."""
     is_direct: bool = False
     """Whether the test function calls the client: a known one, or else the package that calls the HTTP library."""
     function: str = ""
@@ -109,6 +110,13 @@ def files_of_test(item: pytest.Item) -> set[str]:
     return {str(item.path), str(item.reportinfo()[0])}
 
 
+def is_test_code(path: str, test_files: set[str], root: Path) -> bool:
+    """Returns whether a file is one of `test_files`, a `conftest.py`, another test module or in a `tests` directory."""
+    if path in test_files or path.endswith("/conftest.py"):
+        return True
+    return _TEST_PATH.search(path_in_project(path, root)) is not None
+
+
 @contextmanager
 def record_origins(item: pytest.Item, on_change: Callable[[Origin], None] | None = None) -> Iterator[list[Origin]]:
     """Yields a list that gets each change of a socket's sender. Of native clients, only libpq is seen.
@@ -130,13 +138,16 @@ def record_origins(item: pytest.Item, on_change: Callable[[Origin], None] | None
     def record_creator_of_task(_: object, task: object) -> None:
         record_creator(task)
 
+    def is_in_application(call: _Call) -> bool:
+        return not is_test_code(call.code.co_filename, test_files, item.config.rootpath)
+
     def describe_sender() -> Sender:
         calls = _list_calls(sys._getframe(), creators)
         is_direct = _find_caller_of_client(calls) in test_code
         callers = [call for call in calls if call.package not in CLIENT_PACKAGES]
         if not callers:
             return Sender()
-        application = list(takewhile(lambda call: not _is_in_test(call, test_files), callers))
+        application = list(takewhile(is_in_application, callers))
         if not application:
             return Sender(is_own=True, is_direct=is_direct)
         return _locate(application, item.config.rootpath)._replace(is_direct=is_direct)
@@ -195,9 +206,10 @@ def record_application_threads(item: pytest.Item) -> Iterator[weakref.WeakSet[Th
     def record(thread: Thread) -> None:
         calls = _walk_stack(sys._getframe(), weakref.WeakKeyDictionary())
         starter = next(call for call in calls if call.package not in CLIENT_PACKAGES)
-        path = path_in_project(starter.code.co_filename, item.config.rootpath)
-        is_test_code = _is_in_test(starter, test_files) or not _TEST_DIRECTORIES.isdisjoint(path.split("/"))
-        if path and not is_test_code:
+        file = starter.code.co_filename
+        path = path_in_project(file, item.config.rootpath)
+        is_helper = "testing" in path.split("/")
+        if path and not is_helper and not is_test_code(file, test_files, item.config.rootpath):
             threads.add(thread)
 
     with observe_calls(Thread, "start", record):
@@ -207,11 +219,6 @@ def record_application_threads(item: pytest.Item) -> Iterator[weakref.WeakSet[Th
 def _package_of(frame: FrameType) -> str:
     module = str(frame.f_globals.get("__name__"))
     return module if module.startswith(_APPLICATION_MODULES) else module.partition(".")[0]
-
-
-def _is_in_test(call: _Call, test_files: set[str]) -> bool:
-    file = call.code.co_filename
-    return file in test_files or file.endswith("/conftest.py")
 
 
 def _locate(calls: list[_Call], root: Path) -> Sender:

@@ -93,6 +93,9 @@ class _Session:
         def report_sender(origin: Origin) -> None:
             nonlocal is_awaited
             if getpid() != pid:
+                self._connection.append(response["fork_origins_path"], origin)
+                return
+            if not function:
                 return
             self._connection.send("origin", origin=origin)
             if is_awaited and function in (origin.sender.function, origin.sender.outer_function):
@@ -102,7 +105,7 @@ class _Session:
         with ExitStack() as stack:
             origins: list[Origin] = []
             if self._records_origins or function:
-                origins = stack.enter_context(record_origins(item, report_sender if function else None))
+                origins = stack.enter_context(record_origins(item, report_sender))
             if self._records_origins and not self._keeps_tracer:
                 stack.enter_context(recorder.recording())
             elif instruction:
@@ -113,7 +116,9 @@ class _Session:
                 if getpid() != pid:  # A fork of the test has called `sys.exit`.
                     os._exit(0)
                 calls = None if self._keeps_tracer else recorder.calls
-                self._connection.call("body-end", origins=origins, calls=calls, sends=recorder.sends)
+                self._connection.call(
+                    "body-end", origins=origins, calls=calls, sends=recorder.sends, has_sleep=recorder.has_sleep
+                )
 
 
 class Replaying(_Session):

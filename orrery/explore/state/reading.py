@@ -1,8 +1,10 @@
-"""Reads the data of all services of a local cluster. See `plugin.state`."""
+"""Reads and ages the data of all services of a local cluster. See `plugin.state`."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 from cluster.deployment.catalog import import_service_module, services_with_module
 from cluster.deployment.topology import client_certificate
@@ -39,10 +41,19 @@ class State:
 
 def read_state(data_dir: str) -> State:
     """Returns the data of a running cluster. Its requests are internal, so they get no faults and are not logged."""
-    return asyncio.run(_read_services(ClusterDirectory(data_dir)))
+    state = State()
+    asyncio.run(_visit_services(ClusterDirectory(data_dir), partial(_read_service, state=state)))
+    return state
 
 
-async def _read_services(directory: ClusterDirectory) -> State:
+def age_data(data_dir: str, age: Callable[[bytes], bytes]) -> None:
+    """Applies `age` to the values of the services that support it. Its requests are internal too."""
+    asyncio.run(_visit_services(ClusterDirectory(data_dir), partial(_age_service, age=age)))
+
+
+async def _visit_services(
+    directory: ClusterDirectory, visit: Callable[[ServiceApiClient, Mapping[str, str]], Awaitable[None]]
+) -> None:
     cluster = directory.require_state()
     variables = client_variables_with_secrets(directory, cluster)
     tls = None
@@ -53,12 +64,19 @@ async def _read_services(directory: ClusterDirectory) -> State:
     http = HttpClient(as_internal(net), tls=tls)
     names = [name for name in services_with_module(_MODULE) if name in cluster.services]
     clients = [ServiceApiClient(name, directory, http) for name in names]
-    state = State()
     try:
-        await asyncio.gather(*(_read_service(api, variables, state) for api in clients))
+        await asyncio.gather(*(visit(api, variables) for api in clients))
     finally:
         http.close()
-    return state
+
+
+async def _age_service(api: ServiceApiClient, variables: Mapping[str, str], age: Callable[[bytes], bytes]) -> None:
+    module = import_service_module(api.service, _MODULE)
+    if not hasattr(module, "age_data"):
+        return
+    with suppress(HttpError, OSError):  # The result of the runs without aging then stands.
+        async with asyncio.timeout(READ_S_MAX):
+            await module.age_data(api, variables, age)
 
 
 async def _read_service(api: ServiceApiClient, variables: Mapping[str, str], state: State) -> None:

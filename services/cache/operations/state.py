@@ -1,7 +1,7 @@
 """Describes the keys of all databases. See `plugin.state`."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any
 
 from plugin.service_api import ServiceApiClient
@@ -27,11 +27,41 @@ _SEQUENCE_VALUE = re.compile(rb"[0-9]{1,19}")
 async def read_state(api: ServiceApiClient, variables: Mapping[str, str], state: ServiceState) -> None:
     """Adds an entry for each string and hash, and for each element of the other types."""
     async with connect(api, password_of(variables)) as connection:
-        keyspace = await connection.run("INFO", "keyspace")
-        for database, key_count in re.findall(rb"db(\d+):keys=(\d+)", keyspace):
-            state.require_room(int(key_count))
-            await connection.run("SELECT", database)
-            await _read_database(connection, int(database), state)
+        async for database, key_count in _select_each_database(connection):
+            state.require_room(key_count)
+            await _read_database(connection, database, state)
+
+
+async def age_data(api: ServiceApiClient, variables: Mapping[str, str], age: Callable[[bytes], bytes]) -> None:
+    """Ages strings, the values of hashes, and scores. Keys, members and elements identify something, so they stay."""
+    async with connect(api, password_of(variables)) as connection:
+        async for _ in _select_each_database(connection):
+            for key in await connection.run("KEYS", "*"):
+                await _age_key(connection, key, age)
+
+
+async def _select_each_database(connection: Connection) -> AsyncIterator[tuple[int, int]]:
+    """Yields the number of each database that has keys, and the number of its keys."""
+    keyspace = await connection.run("INFO", "keyspace")
+    for database, key_count in re.findall(rb"db(\d+):keys=(\d+)", keyspace):
+        await connection.run("SELECT", database)
+        yield int(database), int(key_count)
+
+
+async def _age_key(connection: Connection, key: bytes, age: Callable[[bytes], bytes]) -> None:
+    match await connection.run("TYPE", key):
+        case b"string":
+            value = await connection.run("GET", key)
+            if value and age(value) != value:
+                await connection.run("SET", key, age(value), "XX", "KEEPTTL")
+        case b"hash":
+            for name, value in _pairs(await connection.run("HGETALL", key)):
+                if age(value) != value:
+                    await connection.run("HSET", key, name, age(value))
+        case b"zset":
+            for member, score in _pairs(await connection.run("ZRANGE", key, 0, -1, "WITHSCORES")):
+                if age(score) != score:
+                    await connection.run("ZADD", key, "XX", age(score), member)
 
 
 async def _read_database(connection: Connection, database: int, state: ServiceState) -> None:

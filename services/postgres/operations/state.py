@@ -2,8 +2,8 @@
 
 import json
 import ssl
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 
 import asyncpg
 
@@ -50,14 +50,25 @@ _READ_ROWS = """
         ELSE document END
     FROM (SELECT row_to_json(each_row.*)::text FROM {source} each_row LIMIT {limit}) AS documents (document)
 """
+_ALLOW_AGING = "SET default_transaction_read_only = off; SET session_replication_role = replica"
+"""The role turns the application's triggers off."""
+_LIST_AGING_COLUMNS = """
+    SELECT attname::text, quote_ident(attname) FROM pg_attribute
+    WHERE attrelid = $1::text::regclass AND attnum > 0 AND NOT attisdropped AND attgenerated = '' AND NOT EXISTS (
+        SELECT FROM pg_index WHERE indrelid = attrelid AND indisunique AND attnum = ANY (indkey)
+    )
+"""
+_LOCATE_ROWS = "SELECT tableoid, ctid, row_to_json(each_row.*)::text FROM {source} each_row LIMIT {limit}"
+_AGE_ROW = """
+    UPDATE {source} SET ({columns}) = (SELECT {columns} FROM json_populate_record(NULL::{name}, $3))
+    WHERE tableoid = $1 AND ctid = $2
+"""
 
 
 async def read_state(api: ServiceApiClient, variables: Mapping[str, str], state: ServiceState) -> None:
     """Adds an entry for each row. A place names its database only if the table's name occurs in an earlier one."""
-    async with _connect(variables, "postgres") as connection:
-        databases = sorted(row["datname"] for row in await connection.fetch(_LIST_DATABASES))
     places: set[str] = set()
-    for database in databases:
+    for database in await _list_databases(variables):
         async with _connect(variables, database) as connection:
             await _read_sequences(connection, database, state)
             for table in await connection.fetch(_LIST_TABLES):
@@ -67,6 +78,37 @@ async def read_state(api: ServiceApiClient, variables: Mapping[str, str], state:
                     place += f" (database {database})"
                 places.add(place)
                 await _read_table(connection, table, place, state)
+
+
+async def age_data(api: ServiceApiClient, variables: Mapping[str, str], age: Callable[[bytes], bytes]) -> None:
+    """Ages the columns of any type, except those of unique keys. It skips a table that rejects the change."""
+    for database in await _list_databases(variables):
+        async with _connect(variables, database) as connection:
+            await connection.execute(_ALLOW_AGING)
+            for table in await connection.fetch(_LIST_TABLES):
+                with suppress(asyncpg.PostgresError):
+                    await _age_table(connection, table["source"], age)
+
+
+async def _age_table(
+    connection: "asyncpg.Connection[asyncpg.Record]", source: str, age: Callable[[bytes], bytes]
+) -> None:
+    name = source.removeprefix("ONLY ")
+    columns = await connection.fetch(_LIST_AGING_COLUMNS, name)
+    rows = await connection.fetch(_LOCATE_ROWS.format(source=source, limit=PLACE_ENTRIES_MAX))
+    for partition, location, document in rows:
+        aged_document = age(document.encode()).decode()
+        fields = json.loads(document, parse_float=str, parse_int=str)
+        aged_fields = json.loads(aged_document, parse_float=str, parse_int=str)
+        changed = [quoted for column, quoted in columns if aged_fields.get(column) != fields[column]]
+        if changed:
+            statement = _AGE_ROW.format(source=source, name=name, columns=", ".join(changed))
+            await connection.execute(statement, partition, location, aged_document)
+
+
+async def _list_databases(variables: Mapping[str, str]) -> list[str]:
+    async with _connect(variables, "postgres") as connection:
+        return sorted(row["datname"] for row in await connection.fetch(_LIST_DATABASES))
 
 
 @asynccontextmanager

@@ -93,6 +93,29 @@ def findings_of(output: str) -> dict[str, dict[str, str]]:
     return {finding["test"].rpartition("::")[2]: finding for finding in json.loads(output)["findings"]}
 
 
+def test_a_task_of_the_tests_gets_no_fault_in_a_forked_worker(project):
+    project.write_tests("""
+import multiprocessing
+from tests.tasks import record_call
+
+def work():
+    record_call()
+    count_with_retry("jobs")
+
+def test_worker():
+    worker = multiprocessing.get_context("fork").Process(target=work)
+    worker.start()
+    worker.join()
+    assert (call("GET calls"), call("GET jobs")) == ("1", "1")
+""")
+    (project.path / "tests").mkdir()
+    client = (project.path / "counter.py").read_text()
+    (project.path / "tests/tasks.py").write_text(f"{client}\ndef record_call(): count_with_retry('calls')\n")
+    _, output, errors = project.run("explore", *LOST, "--jobs=1", "--", *PYTEST, "test_it.py")
+    rules = [finding["rule"] for finding in json.loads(output)["findings"]]
+    assert rules == ["redis:INCR:jobs#1 drop-response"], errors
+
+
 def test_pytest_is_explored_per_test_and_a_replay_reproduces_the_finding(project):
     project.copy("python")
     code, output, errors = project.run("explore", *LOST, "--jobs=2", "--hang-after=3s", "--", *PYTEST, "outcomes.py")

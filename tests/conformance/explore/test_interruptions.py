@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from orrery.explore.state.aging import TIMED_RECOVERY
 from services.postgres.server.installation import find_installation
 from tests.conformance.explore.test_explore import PYTEST, Project
 from tests.conformance.explore.test_explore import project as project
@@ -46,6 +47,13 @@ def test_data_is_lost_if_only_the_memory_of_the_crashed_process_can_restore_it(p
     assert [(each["actual"], each["expected"]) for each in finding["differences"]] == [("", "name=ann")]
     assert rules_of(report["suspicions"]) == {"crash in Profile.save_by_renaming at redis:RENAME#1"}
     assert report["complete"]
+
+
+def test_a_job_that_fails_after_a_timeout_of_the_application_is_a_suspicion(project):
+    report = explore(project, "--faults crash", "redis_cases.py::test_stale_jobs")
+    [suspicion] = report["suspicions"]
+    assert (report["findings"], suspicion["doubt"]) == ([], TIMED_RECOVERY)
+    assert [(each["actual"], each["expected"]) for each in suspicion["differences"]] == [("failed=1", "done=1")]
 
 
 def test_a_handler_that_loses_a_job_is_found_and_replayed(project):
@@ -91,6 +99,6 @@ def test_a_twin_gets_a_copy_of_an_open_postgresql_session(project):
         "crash in run_task at postgres:UPDATE#2",
         "race in count_attempt at postgres:UPDATE#1",
     }
-    assert rules_of(report["suspicions"]) == {"crash in run_task_with_lease at postgres:UPDATE#2"}
+    assert report["suspicions"] == []
     [(test, [reason])] = report["incomplete_tests"].items()
     assert (test, "rolled back" in reason) == ("postgres_cases.py::test_rolled_back", True)

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import closing
@@ -13,7 +14,7 @@ import psycopg
 import pytest
 
 from cluster.clients.objects.environment import create_http_client, s3_client
-from orrery.explore.job_cluster import JobCluster
+from orrery.explore.job_cluster import TIMEOUTS_S, JobCluster
 from orrery.explore.state.fields import split_fields
 from orrery.explore.state.reading import State
 from plugin.service_api import ServiceApiClient, call_blocking, request_blocking
@@ -107,6 +108,25 @@ def test_cache(cluster: JobCluster) -> None:
     assert state.gaps == ["redis:large (database 2) was not compared: it has more than 5,000 entries"]
 
 
+def test_aging_changes_the_values_of_the_cache_and_keeps_its_members_and_ttls(cluster: JobCluster) -> None:
+    now = int(time.time())
+    aged = now - TIMEOUTS_S
+    commands = [f"SET lock {now} EX 60", f"HSET job started {now}000 runs 1", "SELECT 2", f"ZADD active {now}.5 {now}"]
+
+    async def write(api: ServiceApiClient) -> None:
+        async with connect(api, password_of(cluster.environment)) as connection:
+            await connection.run_all([command.split() for command in commands])
+
+    cluster.reset()
+    call_blocking("cache", cluster.data_dir, write)
+    cluster.age_data()
+    assert entries(cluster.read_state(), "cache") == [
+        f"redis:active (database 2) member={now} score={aged}.5",
+        f"redis:job runs=1 started={aged}000",
+        f"redis:lock has_ttl=true value={aged}",
+    ]
+
+
 def test_broker(cluster: JobCluster) -> None:
     request = partial(request_blocking, "broker", cluster.data_dir)
     request("/v1/broker/queues/jobs", {}, "PUT")
@@ -198,3 +218,27 @@ def test_postgres(postgres: JobCluster) -> None:
         "postgres:cities was not compared: it has more than 5,000 entries",
         "postgres:locked was not compared: it is locked",
     ]
+
+
+def test_aging_changes_the_columns_of_postgres_except_keys_and_runs_no_trigger(postgres: JobCluster) -> None:
+    with psycopg.connect(postgres.environment["DATABASE_URL"], autocommit=True) as session:
+        session.execute("""
+            CREATE TABLE "Jobs" (
+                created timestamptz PRIMARY KEY DEFAULT now(), "Seen" timestamptz DEFAULT now(),
+                seconds bigint DEFAULT floor(extract(epoch FROM now())), lease jsonb DEFAULT to_jsonb(ARRAY[now()]),
+                copy timestamptz GENERATED ALWAYS AS ("Seen") STORED, born timestamptz DEFAULT '2001-02-03'
+            );
+            CREATE TABLE checked (seen timestamptz DEFAULT now() CHECK (seen > now() - interval '1 min'));
+            INSERT INTO checked DEFAULT VALUES;
+            INSERT INTO "Jobs" DEFAULT VALUES;
+            CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''read-only''; END';
+            CREATE TRIGGER reject BEFORE UPDATE ON "Jobs" FOR EACH ROW EXECUTE FUNCTION reject();
+        """)
+        postgres.age_data()
+        ages = session.execute("""
+            SELECT extract(epoch FROM created - "Seen"), floor(extract(epoch FROM created)) - seconds,
+                extract(epoch FROM created - (lease ->> 0)::timestamptz), extract(epoch FROM born - '2001-02-03')
+            FROM "Jobs"
+        """).fetchone()
+        session.execute('DROP TABLE "Jobs", checked')
+    assert ages == (TIMEOUTS_S, TIMEOUTS_S, TIMEOUTS_S, 0)

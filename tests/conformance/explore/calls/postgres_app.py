@@ -2,18 +2,20 @@
 
 
 def run_task(db):
-    claimed = db.execute("UPDATE tasks SET status = 'RUNNING' WHERE status = 'NEW' RETURNING id").fetchone()
+    claimed = db.execute(
+        "UPDATE tasks SET status = 'RUNNING', started_at = now() WHERE status = 'NEW' RETURNING id"
+    ).fetchone()
     if claimed:
         db.execute("UPDATE tasks SET status = 'DONE' WHERE id = %s", claimed)
 
 
-def run_task_with_lease(db):
+def run_task_with_timeout(db):
     claimed = db.execute(
-        "UPDATE tasks SET status = 'RUNNING', leased_until = now() + '5 min' "
-        "WHERE status = 'NEW' OR leased_until < now() RETURNING id"
+        "UPDATE tasks SET status = 'RUNNING', started_at = now() "
+        "WHERE status = 'NEW' OR (status = 'RUNNING' AND started_at < now() - interval '5 min') RETURNING id"
     ).fetchone()
     if claimed:
-        db.execute("UPDATE tasks SET status = 'DONE', leased_until = NULL WHERE id = %s", claimed)
+        db.execute("UPDATE tasks SET status = 'DONE' WHERE id = %s", claimed)
 
 
 async def count_attempt(db):

@@ -13,7 +13,7 @@ import pytest
 def db():
     with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as connection:
         connection.execute("DROP SCHEMA IF EXISTS queue CASCADE; CREATE SCHEMA queue; SET search_path = queue")
-        connection.execute("CREATE TABLE tasks (id int, status text, runs int, leased_until timestamptz)")
+        connection.execute("CREATE TABLE tasks (id int, status text, runs int, started_at timestamptz)")
         connection.execute("INSERT INTO tasks VALUES (1, 'NEW', 0)")
         yield connection
 
@@ -29,8 +29,8 @@ def test_task(db):
     assert db.execute("SELECT status FROM tasks").fetchone() == ("DONE",)
 
 
-def test_lease(db):
-    app.run_task_with_lease(db)
+def test_timeout(db):
+    app.run_task_with_timeout(db)
     assert db.execute("SELECT status FROM tasks").fetchone() == ("DONE",)
 
 

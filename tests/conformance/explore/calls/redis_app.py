@@ -67,6 +67,14 @@ def process_and_always_acknowledge(store):
         store.call(f"LREM jobs 1 {job}")
 
 
+def process_and_fail_stale_jobs(store):
+    if store.call(f"ZREMRANGEBYSCORE active 0 {time.time() - 60}") != "0":
+        store.call("HINCRBY totals failed 1")
+    if store.call("LLEN jobs") != "0":
+        store.call("LPOP jobs", f"ZADD active {time.time()} mail")
+        store.call("ZREM active mail", "HINCRBY totals done 1")
+
+
 def claim_after_check(store):
     if store.call("EXISTS owner") == "1":
         return False

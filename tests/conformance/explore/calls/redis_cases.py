@@ -58,6 +58,12 @@ def test_acknowledgement(store):
     assert store.call("SISMEMBER done mail") == "1"
 
 
+def test_stale_jobs(store):
+    store.call("RPUSH jobs mail")
+    app.process_and_fail_stale_jobs(store)
+    assert store.call("HGET totals done") == "1"
+
+
 def test_claim(store):
     assert app.claim_after_check(store)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import time
 import unittest
 from contextlib import contextmanager
 from types import ModuleType
@@ -75,6 +76,15 @@ def test_only_the_outermost_call_counts(record):
         app.outer(lambda: app.recover())
         app.recover()
     assert calls == [("outer", 1, "returns True"), ("outer", 2, "returns True"), ("recover", 1, "returns None")]
+
+
+@pytest.mark.parametrize(("step", "has_sleep"), [(lambda: time.sleep(0), True), (lambda: app.recover(), False)])
+def test_a_sleep_between_calls_is_noticed(request, step, has_sleep):
+    recorder = CallRecorder(request.node)
+    with recorder.recording():
+        step()
+        app.outer(lambda: time.sleep(0))
+    assert recorder.has_sleep == has_sleep
 
 
 def test_a_call_through_a_test_framework_counts(record):

@@ -288,6 +288,21 @@ def test_equal_requests_in_separate_calls_are_not_the_polls_of_a_worker(spans, o
     assert verdict("error", run, baseline).outcome == outcome
 
 
+@pytest.mark.parametrize(
+    ("has_sleep", "calls", "doubt"),
+    [
+        (True, [], classification.NOT_AWAITED),
+        (True, [CallRecord("deposit", 1, -1, 1, "returns None")], ""),
+        (False, [], ""),
+    ],
+)
+def test_a_sleep_may_end_before_a_background_request_is_retried(has_sleep, calls, doubt):
+    failed = write(fault="error", is_applied=False)
+    baseline = passing(write(), has_sleep=has_sleep, calls=calls)
+    assert verdict("error", failing(failed, errors=[ASSERTION]), baseline).doubt == doubt
+    assert verdict("error", hanging(failed), baseline).outcome == "hang"
+
+
 def test_a_delay_that_exceeds_the_tests_own_limit_shows_a_missing_timeout():
     run = failing(write(fault="delay=2s"), errors=[ASSERTION], source="assert elapsed < 1", ended=2.1)
     assert verdict("delay=2s", run).outcome == "wrong-result"

@@ -14,6 +14,7 @@ from orrery.explore.recovery import plan_kills, run_kill
 from orrery.explore.reruns import Baseline
 from orrery.explore.results import Difference, Interruption, Rerun
 from orrery.explore.settings import Settings
+from orrery.explore.state.aging import TIMED_RECOVERY
 from orrery.explore.state.comparison import LONGER_LOG
 from orrery.explore.state.deadlines import PENDING_DEADLINE
 from orrery.explore.state.reading import State
@@ -50,6 +51,8 @@ class FakeJob:
     status: str = ""
     gaps: dict[str, str] = field(default_factory=dict)
     has_clock: bool = True
+    status_after_timeout: str = "RUNNING"
+    """The status of a running task whose heartbeat is old."""
 
     @property
     def cluster(self) -> "FakeJob":
@@ -73,6 +76,10 @@ class FakeJob:
     def let_timeouts_elapse(self) -> None:
         if not self.has_clock:
             raise ClockUnavailable("there is no clock")
+
+    def age_data(self) -> None:
+        if self.status == "RUNNING":
+            self.status = self.status_after_timeout
 
     def read_lasting_state(self) -> State:
         service = ServiceState(gaps=self.gaps)
@@ -179,6 +186,20 @@ def test_a_task_whose_lease_is_a_future_timestamp_is_only_a_suspicion() -> None:
 
     rerun = explore(LeasingJob(resumable=["QUEUED"]))[2]
     assert (rerun.outcome, rerun.doubt) == ("suspicion", PENDING_DEADLINE)
+
+
+@pytest.mark.parametrize(
+    ("settings", "status", "outcome", "doubt"),
+    [
+        (SETTINGS, "QUEUED", "tolerated", ""),
+        (SETTINGS, "FAILED", "suspicion", TIMED_RECOVERY),
+        (WITH_CHECK, "QUEUED", "tolerated", ""),
+        (WITH_CHECK, "FAILED", "wrong-result", ""),
+    ],
+)
+def test_a_recovery_may_wait_until_a_heartbeat_is_old(settings: Settings, status: str, outcome: str, doubt: str) -> None:
+    rerun = explore(FakeJob(resumable=["QUEUED"], status_after_timeout=status), settings)[2]
+    assert (rerun.outcome, rerun.doubt) == (outcome, doubt)
 
 
 def test_a_result_that_does_not_repeat_is_flaky() -> None:
