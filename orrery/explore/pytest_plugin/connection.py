@@ -49,7 +49,7 @@ class Connection:
                 data = data[self._write(self._descriptor, data) :]
 
     def append(self, path: str, value: object) -> None:
-        """Adds a line to a file that Orrery reads. A fork of the test reports in this way, because it lacks the lock."""
+        """Adds a line to a file that Orrery reads. A fork of the test cannot share the socket safely."""
         descriptor = self._open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         try:
             self._write(descriptor, self._encode(value).encode() + b"\n")

@@ -1,7 +1,7 @@
 """Lets timeouts elapse that the application measures with its own clock, or with that of PostgreSQL.
 
 Those clocks cannot advance, so the stored times move back instead. That can also break a correct application, for
-example one that uses a time as a version. A run with aged data therefore only reviews a result, and never adds a finding.
+example one that uses a time as a version. A run with aged data therefore never adds a finding.
 """
 
 import re

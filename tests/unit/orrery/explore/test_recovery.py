@@ -197,7 +197,7 @@ def test_a_task_whose_lease_is_a_future_timestamp_is_only_a_suspicion() -> None:
         (WITH_CHECK, "FAILED", "wrong-result", ""),
     ],
 )
-def test_a_recovery_may_wait_until_a_heartbeat_is_old(settings: Settings, status: str, outcome: str, doubt: str) -> None:
+def test_a_recovery_may_need_an_old_heartbeat(settings: Settings, status: str, outcome: str, doubt: str) -> None:
     rerun = explore(FakeJob(resumable=["QUEUED"], status_after_timeout=status), settings)[2]
     assert (rerun.outcome, rerun.doubt) == (outcome, doubt)
 
