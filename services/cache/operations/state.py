@@ -1,4 +1,4 @@
-"""Describes the keys of all databases. See `plugin.state`."""
+"""Describes and ages the keys of all databases. See `plugin.state`."""
 
 import re
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Describes the committed rows of all databases. See `plugin.state`."""
+"""Describes and ages the committed rows of all databases. See `plugin.state`."""
 
 import json
 import ssl
@@ -51,17 +51,21 @@ _READ_ROWS = """
     FROM (SELECT row_to_json(each_row.*)::text FROM {source} each_row LIMIT {limit}) AS documents (document)
 """
 _ALLOW_AGING = "SET default_transaction_read_only = off; SET session_replication_role = replica"
-"""The role turns the application's triggers off."""
-_LIST_AGING_COLUMNS = """
-    SELECT attname::text, quote_ident(attname) FROM pg_attribute
-    WHERE attrelid = $1::text::regclass AND attnum > 0 AND NOT attisdropped AND attgenerated = '' AND NOT EXISTS (
-        SELECT FROM pg_index WHERE indrelid = attrelid AND indisunique AND attnum = ANY (indkey)
-    )
+"""The role turns triggers off, except those that are enabled as ALWAYS or REPLICA."""
+_LIST_AGING_TABLES = """
+    SELECT format('%I.%I', nspname, relname), array_agg(ARRAY[attname::text, quote_ident(attname)])
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
+    WHERE relkind = 'r' AND nspname !~ '^pg_' AND nspname <> 'information_schema'
+        AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')
+        AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+        AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique AND attnum = ANY (indkey))
+    GROUP BY nspname, relname
 """
-_LOCATE_ROWS = "SELECT tableoid, ctid, row_to_json(each_row.*)::text FROM {source} each_row LIMIT {limit}"
+"""Lists partitions instead of their parent, whose UPDATE would also write to the server of a foreign partition."""
+_LOCATE_ROWS = "SELECT ctid, row_to_json(each_row.*)::text FROM ONLY {table} each_row LIMIT {limit}"
 _AGE_ROW = """
-    UPDATE {source} SET ({columns}) = (SELECT {columns} FROM json_populate_record(NULL::{name}, $3))
-    WHERE tableoid = $1 AND ctid = $2
+    UPDATE ONLY {table} SET ({columns}) = (SELECT {columns} FROM json_populate_record(NULL::{table}, $2))
+    WHERE ctid = $1
 """
 
 
@@ -85,25 +89,26 @@ async def age_data(api: ServiceApiClient, variables: Mapping[str, str], age: Cal
     for database in await _list_databases(variables):
         async with _connect(variables, database) as connection:
             await connection.execute(_ALLOW_AGING)
-            for table in await connection.fetch(_LIST_TABLES):
+            for table, columns in await connection.fetch(_LIST_AGING_TABLES):
                 with suppress(asyncpg.PostgresError):
-                    await _age_table(connection, table["source"], age)
+                    await _age_table(connection, table, dict(columns), age)
 
 
 async def _age_table(
-    connection: "asyncpg.Connection[asyncpg.Record]", source: str, age: Callable[[bytes], bytes]
+    connection: "asyncpg.Connection[asyncpg.Record]",
+    table: str,
+    quoted_columns: Mapping[str, str],
+    age: Callable[[bytes], bytes],
 ) -> None:
-    name = source.removeprefix("ONLY ")
-    columns = await connection.fetch(_LIST_AGING_COLUMNS, name)
-    rows = await connection.fetch(_LOCATE_ROWS.format(source=source, limit=PLACE_ENTRIES_MAX))
-    for partition, location, document in rows:
+    rows = await connection.fetch(_LOCATE_ROWS.format(table=table, limit=PLACE_ENTRIES_MAX))
+    for location, document in rows:
         aged_document = age(document.encode()).decode()
         fields = json.loads(document, parse_float=str, parse_int=str)
         aged_fields = json.loads(aged_document, parse_float=str, parse_int=str)
-        changed = [quoted for column, quoted in columns if aged_fields.get(column) != fields[column]]
+        changed = [quoted for column, quoted in quoted_columns.items() if aged_fields.get(column) != fields[column]]
         if changed:
-            statement = _AGE_ROW.format(source=source, name=name, columns=", ".join(changed))
-            await connection.execute(statement, partition, location, aged_document)
+            statement = _AGE_ROW.format(table=table, columns=", ".join(changed))
+            await connection.execute(statement, location, aged_document)
 
 
 async def _list_databases(variables: Mapping[str, str]) -> list[str]:

@@ -242,3 +242,22 @@ def test_aging_changes_the_columns_of_postgres_except_keys_and_runs_no_trigger(p
         """).fetchone()
         session.execute('DROP TABLE "Jobs", checked')
     assert ages == (TIMEOUTS_S, TIMEOUTS_S, TIMEOUTS_S, 0)
+
+
+def test_aging_quotes_names_and_skips_foreign_partitions(postgres: JobCluster) -> None:
+    with psycopg.connect(postgres.environment["DATABASE_URL"], autocommit=True) as session:
+        # The wrapper has no handler, so any statement that reaches the foreign partition fails.
+        session.execute("""
+            CREATE FOREIGN DATA WRAPPER unusable;
+            CREATE SERVER archive FOREIGN DATA WRAPPER unusable;
+            CREATE TABLE beats (shard int, "a"", {b}" timestamptz, note text) PARTITION BY LIST (shard);
+            CREATE TABLE "it's; {local}" PARTITION OF beats FOR VALUES IN (1);
+            CREATE FOREIGN TABLE remote PARTITION OF beats FOR VALUES IN (2) SERVER archive;
+            INSERT INTO "it's; {local}" VALUES (1, now(), $$'); --$$ || now());
+        """)
+        query = """SELECT "a"", {b}", substr(note, 7)::timestamptz FROM "it's; {local}" """
+        [before] = session.execute(query)
+        postgres.age_data()
+        [after] = session.execute(query)
+        session.execute("DROP TABLE beats; DROP FOREIGN DATA WRAPPER unusable CASCADE")
+    assert [(old - new).total_seconds() for old, new in zip(before, after, strict=True)] == [TIMEOUTS_S, TIMEOUTS_S]
