@@ -176,7 +176,7 @@ class _Experiment:
     def _review_with_aged_data(self, point: KillPoint, verdicts: Sequence[_Verdict]) -> _Verdict:
         """Returns the first of the equal verdicts, unless the recovery needs a timeout of its own."""
         aged = self._judge(self._attempt(point.rule, ages_data=True))
-        if aged.outcome == "tolerated":
+        if aged.outcome == "tolerated" and not aged.gaps:
             return aged
         if has_reacted_to_age([each.differences for each in verdicts], aged.differences):
             return _Verdict("suspicion", differences=aged.differences, doubt=aged.doubt or TIMED_RECOVERY)

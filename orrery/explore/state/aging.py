@@ -14,10 +14,10 @@ TIMED_RECOVERY = "the application reacts when its stored times are older, and ma
 RECENT_S = 24 * 3600
 """The distance from the present within which a value is taken for a time. It covers a local time in any time zone."""
 
-_UNIX_TIME = rb"(?<![0-9.])(?P<seconds>[0-9]{10})(?=(?:[0-9]{3}){0,3}(?![^\W_]))"
+_UNIX_TIME = rb"(?<![0-9A-Za-z.])(?P<seconds>[0-9]{10})(?=(?:[0-9]{3}){0,3}(?![0-9A-Za-z]))"
 """The seconds of a Unix time in seconds, milliseconds, microseconds or nanoseconds."""
 _ISO_TIME = rb"[0-9]{4}-[0-9]{2}-[0-9]{2}(?P<separator>[T ])[0-9]{2}:[0-9]{2}:[0-9]{2}"
-_TIME = re.compile(rb"(?<![^\W_])%b|%b" % (_UNIX_TIME, _ISO_TIME))
+_TIME = re.compile(_UNIX_TIME + b"|" + _ISO_TIME)
 
 
 def age_times(value: bytes, *, age_s: int, now_s: float) -> bytes:
@@ -30,8 +30,8 @@ def age_times(value: bytes, *, age_s: int, now_s: float) -> bytes:
         if match["seconds"]:
             return b"%d" % (time_s - age_s)
         moment = datetime.fromtimestamp(time_s - age_s, UTC)
-        text = moment.replace(tzinfo=None).isoformat(match["separator"].decode())
-        return text.encode()
+        separator = match["separator"].decode()
+        return f"{moment:%Y-%m-%d}{separator}{moment:%H:%M:%S}".encode()
 
     return _TIME.sub(age, value)
 

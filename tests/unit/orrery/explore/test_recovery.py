@@ -202,6 +202,19 @@ def test_a_recovery_may_need_an_old_heartbeat(settings: Settings, status: str, o
     assert (rerun.outcome, rerun.doubt) == (outcome, doubt)
 
 
+def test_a_finding_remains_if_the_aged_data_cannot_be_compared() -> None:
+    class GrowingJob(FakeJob):
+        def age_data(self) -> None:
+            self.gaps = {"redis:task": "it is large"}
+
+        def read_lasting_state(self) -> State:
+            state = super().read_lasting_state()
+            self.gaps = {}
+            return state
+
+    assert explore(GrowingJob(resumable=["QUEUED"]))[2].outcome == "wrong-state"
+
+
 def test_a_result_that_does_not_repeat_is_flaky() -> None:
     class LuckyJob(FakeJob):
         def run_command(self, *arguments: Any, **options: Any) -> Observation:
