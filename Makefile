@@ -101,7 +101,7 @@ types: setup ## run mypy --strict
 format: setup ## format the sources
 	@$(BIN)/ruff check --quiet --fix . ; $(BIN)/ruff format --quiet .
 
-ci: ## run lint, types, the unit tests and the suites of the next group (FULL=1 adds compose-test and the tests in .ci/omitted.txt)
+ci: ## run lint, types, the unit tests and the suites of the next group (ROTATION=3 selects the rotating tests; FULL=1 runs all of them, and compose-test)
 	@.ci/run
 
 clean: ## remove the virtual environment and everything generated
@@ -119,14 +119,16 @@ sim: setup sim-determinism ## run the simulated clusters, all scenarios (SEEDS=1
 # These tests mostly wait, so a suite can have more workers than cores. Its conftest.py assigns the tests to the workers.
 PYTEST_WITH_PROCESSES = $(PYTEST) --timeout 400 --durations 10
 
-conformance: setup clients ## test real clients against a cluster and compare with etcd (needs etcd-server, etcd-client, prometheus, kcat; go, npm, mvn)
-	@$(PYTEST_WITH_PROCESSES) --numprocesses 3 tests/conformance
+conformance: setup clients installed-wheel ## test real clients against clusters of the built wheel, and compare with etcd (needs etcd-server, etcd-client, prometheus, kcat; go, npm, mvn)
+	@CLUSTER_ORRERY="$$PWD/build/installed/bin/orrery" $(PYTEST_WITH_PROCESSES) --numprocesses 3 tests/conformance
 
 installed: setup ## test the packages with the lowest and newest dependencies, and in sample projects (needs git, micromamba, gcc)
 	@$(PYTEST) -raP --numprocesses 2 --dist loadfile tests/installed/test_*.py
 
-upgrade: setup ## test rolling upgrades from earlier releases under load (FROM=0.3; needs their commits in the git history)
-	@UPGRADE_FROM=$(FROM) $(PYTEST) -raP --numprocesses 2 --dist loadfile tests/upgrade
+# The rolling upgrade runs alone, because its cluster and its load need two cores.
+upgrade: setup ## open the stored data of every release, and upgrade from the previous one under load (needs its commit in the git history)
+	@$(PYTEST_WITH_PROCESSES) -raP --numprocesses 2 --dist loadfile tests/upgrade --ignore tests/upgrade/test_rolling.py
+	@$(PYTEST_WITH_PROCESSES) -raP tests/upgrade/test_rolling.py
 
 compose-test: image setup ## build the image, start the compose cluster, kill containers, and verify the data
 	@ORRERY_IMAGE=$(IMAGE) ORRERY_BASE=$(BASE) $(PYTEST) tests/compose

@@ -730,6 +730,7 @@ services:
       args:
         BASE: ${ORRERY_BASE:-python:3.11-slim}
         WITH: postgres
+    stop_grace_period: 1h
     command: ["serve", "postgres", "--insecure"]
     environment:
       <<: *postgres-environment
@@ -753,6 +754,7 @@ services:
       args:
         BASE: ${ORRERY_BASE:-python:3.11-slim}
         WITH: postgres
+    stop_grace_period: 1h
     command: ["serve", "postgres", "--insecure"]
     environment:
       <<: *postgres-environment
@@ -776,6 +778,7 @@ services:
       args:
         BASE: ${ORRERY_BASE:-python:3.11-slim}
         WITH: postgres
+    stop_grace_period: 1h
     command: ["serve", "postgres", "--insecure"]
     environment:
       <<: *postgres-environment

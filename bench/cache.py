@@ -1,10 +1,11 @@
 """Throughput of the cache relative to redis-server: `python -m bench.cache`, or `make bench-cache`.
 
 Requires Debian's redis-server and redis-benchmark. The peer is a primary with two replicas, all with `appendfsync
-everysec`. It replies before its replicas have a write, whereas Orrery waits for a second node; the last row makes Redis
-wait too, with WAIT 1 after each SET. The client uses 50 connections and random keys or members, with one request at a
-time and with pipelines of 16. The two servers alternate, because a machine's speed drifts. CPU time is summed over the
-three processes. `cache_memory.py` compares memory use.
+always`. The last rows compare `cache.acknowledge=two` with `appendfsync everysec`. Redis replies before its replicas
+have a write, whereas Orrery waits for a second node; one row makes Redis wait too, with WAIT 1 after each SET. The
+client uses 50 connections and random keys or members, with one request at a time and with pipelines of 16. The two
+servers alternate, because a machine's speed drifts. CPU time is summed over the three processes. `cache_memory.py`
+compares memory use. The target for unpipelined writes with the default settings is 0.65 times Redis's rate.
 """
 
 import argparse
@@ -39,10 +40,10 @@ PIPELINED_FACTOR = 6
 KEYS = 100_000
 SET_MEMBERS = 10_000_000
 """SADD draws from a larger range, because adding an existing member is not a write."""
-ROUNDS_S_MAX = 380.0
+ROUNDS_S_MAX = 330.0
 """No further round starts if it would end later than this."""
 CONNECTIONS = 50
-HEADLINES = {"GET": "Redis", "SET": "Redis, asynchronous replicas", "SET, pipelined": "Redis, asynchronous replicas"}
+HEADLINES = {"GET": "Redis", "SET": "Redis, appendfsync always", "SET, pipelined": "Redis, appendfsync always"}
 """The workloads in the summary table, with the description of the peer."""
 SET = b"*3\r\n$3\r\nSET\r\n$16\r\nkey:000000000001\r\n$3\r\nabc\r\n"
 WAIT = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n"
@@ -81,9 +82,9 @@ def run_redis(folder: Path, *settings: str) -> Iterator[Server]:
 
 
 @contextmanager
-def run_replicated_redis(folder: Path) -> Iterator[Server]:
+def run_replicated_redis(folder: Path, appendfsync: str) -> Iterator[Server]:
     """Runs a redis-server with two replicas."""
-    settings = "--appendonly", "yes", "--appendfsync", "everysec", "--repl-diskless-sync-delay", "0"
+    settings = "--appendonly", "yes", "--appendfsync", appendfsync, "--repl-diskless-sync-delay", "0"
     with ExitStack() as servers:
         port, pids, _ = servers.enter_context(run_redis(folder / "primary", *settings))
         for name in ("replica-1", "replica-2"):
@@ -94,9 +95,9 @@ def run_replicated_redis(folder: Path) -> Iterator[Server]:
 
 
 @contextmanager
-def run_orrery(folder: Path, command: Path = ORRERY) -> Iterator[Server]:
+def run_orrery(folder: Path, command: Path = ORRERY, options: Sequence[str] = ()) -> Iterator[Server]:
     """Runs three nodes of the cache."""
-    with closing(OrreryCluster(folder / "cluster", services="cache", orrery=command)) as cluster:
+    with closing(OrreryCluster(folder / "cluster", services="cache", options=options, orrery=command)) as cluster:
         rows = [row for row in cluster.status() if row["service"] == "cache"]
         primary = next(row for row in rows if row["role"] == "leader")
         port = primary["endpoints"]["redis"].rpartition(":")[2]
@@ -190,6 +191,12 @@ def run_round(orrery: Server, redis: Server, requests: int) -> Iterator[tuple[st
     )
 
 
+def run_unsynced_round(orrery: Server, redis: Server, requests: int) -> Iterator[tuple[str, tuple[Rate, Rate]]]:
+    """Runs SET on two servers that sync once per second, and yields each load's title and the two results."""
+    for title, pipeline in (("SET, `everysec`", 1), ("SET, pipelined, `everysec`", PIPELINE)):
+        yield title, (measure(orrery, "SET", pipeline, requests), measure(redis, "SET", pipeline, requests))
+
+
 def print_throughput(results: dict[str, list[tuple[Rate, Rate]]]) -> None:
     """Prints the medians of both servers and the range of the ratios within a round, and records the headlines."""
     rows = []
@@ -220,13 +227,21 @@ def main() -> None:
     results: dict[str, list[tuple[Rate, Rate]]] = defaultdict(list)
     with tempfile.TemporaryDirectory(prefix="orrery-bench-") as name:
         folder = Path(name)
-        with run_orrery(folder) as orrery, run_replicated_redis(folder) as redis:
+        with run_orrery(folder) as orrery, run_replicated_redis(folder, "always") as redis:
             start_s = time.monotonic()
             for rounds in range(1, options.rounds + 1):
                 for title, pair in run_round(orrery, redis, options.requests):
                     results[title].append(pair)
                 if (time.monotonic() - start_s) / rounds * (rounds + 1) > ROUNDS_S_MAX:
                     break
+        unsynced = folder / "unsynced"
+        with (
+            run_orrery(unsynced, options=("--set", "cache.acknowledge=two")) as orrery,
+            run_replicated_redis(unsynced, "everysec") as redis,
+        ):
+            for _ in range(rounds):
+                for title, pair in run_unsynced_round(orrery, redis, options.requests):
+                    results[title].append(pair)
         print(f"Values are medians; rounds: {rounds}. CPU time is per request, summed over the three processes.\n")
         print_throughput(results)
         with run_redis(folder / "standalone") as standalone:

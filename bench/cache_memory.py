@@ -7,8 +7,8 @@ from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
 from runtime.real import real_runtime
+from services.cache.dispatch.session import Session
 from services.cache.node import Node
-from services.cache.session import Session
 
 KEYS = 300_000
 """With far fewer keys, the fixed overhead of the 16,384 slots exceeds the size of the values."""

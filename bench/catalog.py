@@ -56,8 +56,9 @@ BENCHMARKS = {
         "Cache",
         "bench.cache",
         "`redis-benchmark` uses 50 connections, without pipelining and with pipelines of 16. Each system has a primary "
-        "and two replicas, and syncs its log once per second. Orrery acknowledges a write when a second node has it. "
-        "Redis does not wait for a replica, except in the last row, where `WAIT 1` follows each `SET`.",
+        "and two replicas. By default, Orrery acknowledges a write when two nodes have synced it, and Redis runs with "
+        "`appendfsync always`. The rows marked `everysec` compare `cache.acknowledge=two` with `appendfsync "
+        "everysec`. Redis does not wait for a replica, except in one row, where `WAIT 1` follows each `SET`.",
         "--requests 30000 --rounds 3",
         "--requests 500 --rounds 1 --memory-keys 20000",
         (needs.REDIS, needs.REDIS_TOOLS),
@@ -95,8 +96,8 @@ BENCHMARKS = {
         "Consumer group rebalances",
         "bench.broker.rebalance",
         "20 librdkafka consumers with `group.protocol=consumer` share 60 partitions on three brokers. A rebalance ends "
-        "when every partition has one owner and the shares differ by at most one. Kafka's heartbeat interval is "
-        "lowered from five seconds to Orrery's one second. Values are medians of three alternating rounds, "
+        "when every partition has one owner and the shares differ by at most one. Both systems have the same "
+        "heartbeat interval. Values are medians of three alternating rounds, "
         "after one round of warm-up.",
         "",
         "--rounds 1",

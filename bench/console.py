@@ -22,7 +22,7 @@ from bench.report import print_table
 from bench.scheduler import peak_memory_mb
 from bench.tables_mirror import PARTITIONS, produce
 from cluster.clients.objects.environment import create_http_client, s3_client
-from plugin.local.environment import CONSOLE_VARIABLE
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from plugin.local.state import ClusterDirectory
 from plugin.page_calls import PAGE_ROWS
 from runtime.real import EventLoopNet, SystemClock

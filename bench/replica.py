@@ -1,4 +1,4 @@
-"""Benchmarks replication: `python -m bench.replica [--from 0.5] [--directory DIRECTORY] [--sizes BYTES ...]`.
+"""Benchmarks replication: `python -m bench.replica [--from 0.6] [--directory DIRECTORY] [--sizes BYTES ...]`.
 
 Runs three processes on loopback with a state machine that only counts, so only consensus is measured. A directory under
 /dev/shm removes the disk from the measurement and shows the CPU limit.

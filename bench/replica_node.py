@@ -3,7 +3,7 @@
 It reads one JSON request per line from standard input, and writes one JSON response per line. `null` requests the
 node's status. `[size, writers, seconds]` runs a load, and returns the number of entries that it committed.
 
-A release's interpreter also runs this file, so it may import only names that release 0.5 has.
+A release's interpreter also runs this file, so it may import only names that release 0.6 has.
 """
 
 import asyncio

@@ -6,7 +6,7 @@ because every command loads the specs of all services.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Literal, NamedTuple, TypeAlias
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +35,10 @@ class StandardPort:
     endpoint: str
     number: int = 0
     """The conventional port number, or 0 if the port is served only when `--ports` gives it a number."""
+    client_variable: str = ""
+    """The variable from which the original system's clients read the number, if `orrery env` prints one."""
+    address_file_setting: str = ""
+    """The setting that names the file with the address at which a container publishes the port, if clients need it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,14 +69,67 @@ class EnvironmentVariable:
     """Whether the variable holds root's token. Set only in a cluster with users."""
     if_setting: str = ""
     """The boolean setting that must be true for the variable to be set, or empty if it is always set."""
+    related: tuple[str, ...] = ()
+    """The other variables with which the same clients select a server or an account. A trailing `*` marks a prefix."""
+    equivalents: tuple[tuple[str, str], ...] = ()
+    """Patterns for related variables, each with the value that replaces an inherited one, in the syntax of `[env]`.
+    A loader of `.env` files would set a removed variable again.
+    """
 
 
+class DatabaseUrl(NamedTuple):
+    """The form of the URLs that select one database of a server, and that imply the service's standard port."""
+
+    scheme_prefix: str
+    default_database: str = ""
+    variable_words: tuple[str, ...] = ()
+    """The words that stand for the server in the names of variables, such as PG in PGPORT."""
+    variables: tuple[str, ...] = ()
+    """The service's variables that name a database, and not only a server. The first one is the main URL."""
+
+
+class ExampleClient(NamedTuple):
+    """A program in a service's `examples`, with the options that it needs in a protected cluster."""
+
+    program: str
+    login: str
+    """The options for root's login, in a cluster with users."""
+    tls: str
+    """The options for the files `{ca}`, `{certificate}` and `{key}`."""
+    logs_in_with_certificate: bool = False
+    with_password: tuple[str, str] | None = None
+    """A regular expression for a part of the command, and its replacement if a `login_setting` has a value."""
+
+
+AWS_ROOT_SERVICE = "objects"
+"""The service that stores the root user's keys. The others with an AWS API read them from their section `aws`."""
 AWS_ROOT_ACCESS_KEY = "orrery"
 """The root user's access key ID. It is not secret; the corresponding secret key is random."""
 AWS_REGION = "us-east-1"
-AWS_ROOT_SECRET = "objects.root_secret_key"  # noqa: S105 - the name of the secret
+AWS_SHARED_REGIONS = "aws.shared_regions"
+AWS_ROOT_SECRET = f"{AWS_ROOT_SERVICE}.root_secret_key"
+_AWS_RELATED = (
+    # Not all of AWS_*: applications keep their own settings there, such as AWS_STORAGE_BUCKET_NAME.
+    *("AWS_ENDPOINT*", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "AWS_USE_FIPS_ENDPOINT", "AWS_USE_DUALSTACK_ENDPOINT"),
+    *("AWS_S3_ENDPOINT*", "AWS_SQS_ENDPOINT*", "AWS_DYNAMODB_ENDPOINT*", "AWS_STS_ENDPOINT*", "AWS_IAM_ENDPOINT*"),
+    *("AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE", "BOTO_CONFIG"),
+    *("AWS_ACCESS_KEY", "AWS_SECRET_KEY", "AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN", "AWS_CREDENTIAL_*"),
+    # Clients assume AWS_ROLE_ARN only with the token file.
+    *("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_*", "AWS_CONTAINER_AUTHORIZATION_*"),
+    *("AWS_BEARER_TOKEN_*", "AWS_EC2_METADATA_SERVICE_*", "LOCALSTACK_HOST", "LOCALSTACK_HOSTNAME", "S3_ENDPOINT_URL"),
+)
+_AWS_EQUIVALENTS = (
+    ("AWS_USE_*", "false"),
+    ("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "false"),
+    ("AWS_ENDPOINT*", "${AWS_ENDPOINT_URL}"),
+    ("AWS_*_ENDPOINT", "${AWS_ENDPOINT_URL}"),
+    ("AWS_*_ENDPOINT_URL", "${AWS_ENDPOINT_URL}"),
+    ("S3_ENDPOINT_URL", "${AWS_ENDPOINT_URL}"),
+)
 AWS_CREDENTIALS = (
-    EnvironmentVariable("AWS_ACCESS_KEY_ID", value=AWS_ROOT_ACCESS_KEY),
+    EnvironmentVariable(
+        "AWS_ACCESS_KEY_ID", value=AWS_ROOT_ACCESS_KEY, related=_AWS_RELATED, equivalents=_AWS_EQUIVALENTS
+    ),
     EnvironmentVariable("AWS_SECRET_ACCESS_KEY", secret=AWS_ROOT_SECRET),
     EnvironmentVariable("AWS_REGION", value=AWS_REGION),
     # boto3 reads this variable.
@@ -103,6 +160,44 @@ class ExternalListener:
     """The standard port number, on which the listener runs inside a container."""
 
 
+@dataclass(frozen=True, slots=True)
+class ExternalSpec:
+    """An installed server that a service runs as a `cluster.external.server.ExternalServer`.
+
+    It keeps real time, binds its own ports and needs its own image, so it is not part of `all` or of the simulator.
+    """
+
+    bin_dir_setting: str
+    """The setting that names the installation, which `operations/installation.py` checks."""
+    backup_port: str
+    """The name of the port that serves backups."""
+    has_replication: bool
+    """Whether the servers of a fixed list of `members` elect a primary, which a member without data copies."""
+    is_self_contained_alone: bool
+    """Whether a single process runs without the service's `needs` and `extra_modules`."""
+    reads_can_write: bool
+    """Whether a request that the log shows as a read can change data, as a SELECT that calls a function can."""
+    django_vendor: str
+    """The `vendor` of Django's connections to the server, which the test fixtures close after a reset."""
+    python_drivers: tuple[str, ...]
+    """Parts of the module names of the drivers whose connections SQLAlchemy must replace after a reset."""
+    failure_pattern: str
+    """A regular expression for the words of its drivers and of ORMs for a failed connection or transaction."""
+    error_messages: Mapping[str, str]
+    """The messages of common errors, by code. The request log has only the code, and most drivers print the message."""
+
+
+Trait: TypeAlias = Literal["sql", "keys", "blobs", "pipelined", "stateless", "short-timeouts", "sdk-only"]
+"""A property of a protocol or of its clients, on which `orrery explore` bases its plans and verdicts.
+
+- sql: each write belongs to a transaction, and its statement can have a generated table name.
+- keys: each resource is a key that can have a TTL. Its place in `operations/state.py` is `PROTOCOL:KEY`.
+- blobs: each resource is a bucket or an object. An object that nothing refers to is harmless.
+- pipelined: clients send several requests in one write to the socket.
+- stateless: a new connection to the endpoint with the protocol's name can replace an open one, without a handshake.
+- short-timeouts: by default, clients either give up within seconds, or never.
+- sdk-only: only client libraries send it. Applications do not call it with plain HTTP or presigned URLs.
+"""
 OPTIONAL_PORTS = range(520, 1000)
 """The offsets from the port base that are reserved for optional services."""
 ADMIN = PortSpec("admin.listen", 2, 2381)
@@ -142,14 +237,13 @@ class ServiceSpec:
     """Whether the service is replicated, so that its processes know all members by their `peer` port."""
     has_placement: bool = False
     """Whether the replicas of the service's shards move between its members, so that no member needs to have all."""
-    runs_external_server: bool = False
-    """Whether each process supervises an installed program, which `operations/installation.py` checks. Such a service
-    is not part of `all` or of the simulator, and has fixed members. It requires `needs` and `extra_modules` only with
-    several members. It serves backups on its port `api`, needs its own image, and has no Kubernetes manifests.
-    """
+    external: ExternalSpec | None = None
+    """The installed server that each process supervises, if there is one."""
+    real_time_uses: str = ""
+    """The uses of time in the service's data that `orrery clock advance` does not move, or empty if there are none."""
     shares_name: bool = False
-    """Whether applications may use the service's name in the registry, and its gateway paths while the cluster lacks
-    the service. Every new service of Orrery sets it, because an application may already have its name.
+    """Whether applications may use the service's name in the registry, and its gateway paths and variables while the
+    cluster lacks the service. Every new service of Orrery sets it, because an application may already use them.
     """
     shared_certificate: str = ""
     """The name of the certificate that all processes present, or empty if each has its own. A protocol with channel
@@ -161,20 +255,38 @@ class ServiceSpec:
     """The settings that hold the stable address of a required service in a local cluster, as (service, endpoint)."""
     aws_apis: Mapping[str, str] = field(default_factory=dict)
     """The AWS APIs that the service owns, as a map from the service name in their signatures to the endpoint."""
+    aws_api_aliases: Mapping[str, str] = field(default_factory=dict)
+    """The API in `aws_apis` that each further client of the AWS SDKs signs for."""
+    aws_sdk_ids: tuple[str, ...] = ()
+    """The suffixes of the AWS_ENDPOINT_URL_* variables that cannot direct the `aws` wrapper away from the service."""
     refers_to: tuple[str, ...] = ()
     """The services to which this service refers or delivers data. A backup reads them later than this service."""
     secret_files: tuple[str, ...] = ()
     """The settings (without the `_file` suffix) that name secret files that `orrery` commands modify."""
     local_settings: tuple[str, ...] = ()
     """Machine-specific settings other than listen addresses and files. A backup does not record them."""
+    resource_kinds: tuple[str, ...] = ()
+    """The keys of a project file's `[create]` whose resources `operations/resources.py` creates."""
+    hold_setting: str = ""
+    """The Boolean setting that holds the service's HTTP requests to applications. A restored local cluster has it."""
+    test_settings: tuple[str, ...] = ()
+    """The Boolean settings that are on by default in a temporary cluster."""
+    observes_others: bool = False
+    """Whether it collects data from all other processes, so that it works only while they run."""
+    proxies_http: bool = False
+    """Whether it forwards HTTP requests of applications, including those of `--http`."""
     console: str = ""
     """The name of the setting that holds the URL of the cluster's console, or empty if there is none."""
     environment: tuple[EnvironmentVariable, ...] = ()
     """The variables that `orrery env` prints for clients."""
+    database_url: DatabaseUrl | None = None
+    aliases: tuple[str, ...] = ()
+    """The names of the original systems, which commands and project files accept in place of the service's name."""
     alias_settings: Mapping[str, str] = field(default_factory=dict)
     """The boolean setting that an alias of the service turns on when it selects the service, by alias."""
     examples: tuple[str, ...] = ()
     """Example client commands. `{protocol}` is replaced by one process's address for that protocol."""
+    example_client: ExampleClient | None = None
     command: str = ""
     """The one-line help of `orrery NAME`, if the service has that command (in `operations/command.py`)."""
     command_name: str = ""
@@ -185,18 +297,30 @@ class ServiceSpec:
     """Modules that only this service imports. The package's extra with the service's name installs them."""
     fixed_settings: tuple[str, ...] = ()
     """The configuration keys that determine where data is stored, and so cannot change while the service runs."""
+    retention_settings: tuple[str, ...] = ()
+    """The settings that limit how much data the service keeps, although their names do not mention retention."""
     protocols: str = ""
     """The main protocols by their usual names, which the console shows beside the service's name."""
+    traits: Mapping[str, tuple[Trait, ...]] = field(default_factory=dict)
+    """The traits of each protocol, by its name in the request log."""
 
     @property
     def stores_data(self) -> bool:
         """Whether each process has a data directory, which backups include."""
-        return self.has_members or self.runs_external_server
+        return self.has_members or self.external is not None
 
     @property
     def has_leader(self) -> bool:
         """Whether one of the service's processes is the leader, and a majority must be running."""
-        return self.has_members or self.runs_external_server
+        return self.has_members or self.has_external_replication
+
+    @property
+    def has_external_replication(self) -> bool:
+        return self.external is not None and self.external.has_replication
+
+    @property
+    def is_self_contained_alone(self) -> bool:
+        return self.external is not None and self.external.is_self_contained_alone
 
     @property
     def secrets(self) -> list[str]:
@@ -204,7 +328,7 @@ class ServiceSpec:
 
     def secret_file_setting(self, secret: str) -> str:
         """Returns the setting of this service that names the file of a secret."""
-        is_shared = secret == AWS_ROOT_SECRET and not secret.startswith(f"{self.name}.")
+        is_shared = secret == AWS_ROOT_SECRET and self.name != AWS_ROOT_SERVICE
         return "aws.root_secret_key_file" if is_shared else f"{secret}_file"
 
     @property
@@ -216,6 +340,15 @@ class ServiceSpec:
         names = dict.fromkeys(map(self.port_of_endpoint, endpoints))
         last_offset = self.first_port + 9  # Each process uses ten ports.
         return {name: last_offset - index for index, name in enumerate(names)}
+
+    def default_address(self, port: str) -> str:
+        """Returns the address on which a process without settings has the named port."""
+        return f"127.0.0.1:{self.ports[port].standard}"
+
+    @property
+    def default_members(self) -> tuple[str, ...]:
+        """The `members` of a replicated process without settings, which runs alone."""
+        return (f"{self.name}-1={self.default_address('peer')}",)
 
     def port_of_endpoint(self, endpoint: str) -> str:
         """Returns the name of the port that serves an endpoint."""

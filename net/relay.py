@@ -84,13 +84,13 @@ class RelayEnd(asyncio.Protocol):
         if self._other is not None:
             self._other.resume("flow control")
 
-    def pause(self, reason: str) -> None:
+    def pause(self, reason: str = "backlog") -> None:
         """Stops reading until `resume` has been called for every reason."""
         if not self._pause_reasons and not self.transport.is_closing():
             self.transport.pause_reading()
         self._pause_reasons.add(reason)
 
-    def resume(self, reason: str) -> None:
+    def resume(self, reason: str = "backlog") -> None:
         if reason in self._pause_reasons:
             self._pause_reasons.remove(reason)
             if not self._pause_reasons and not self.transport.is_closing():
@@ -219,11 +219,13 @@ class RelayEnd(asyncio.Protocol):
 class Backlog:
     """Runs the steps that forward a connection's input in order, although some of them wait."""
 
-    def __init__(self, source: RelayEnd) -> None:
-        """Creates a backlog that pauses `source` while its steps hold more than BUFFER_BYTES."""
+    def __init__(self, pause: Callable[[], None], resume: Callable[[], None], abort: Callable[[], None]) -> None:
+        """Calls `pause` above BUFFER_BYTES, `resume` when all steps have run, and `abort` if a step fails."""
         self.is_busy = False
         """Whether steps are running. It stays true after `cancel` or a failed step, so that no further step starts."""
-        self._source = source
+        self._pause = pause
+        self._resume = resume
+        self._abort = abort
         self._steps: deque[tuple[Callable[[], Awaitable[None] | None], int]] = deque()
         self._bytes = 0
         self._task: asyncio.Task[None] | None = None
@@ -233,7 +235,7 @@ class Backlog:
         self._steps.append((step, size))
         self._bytes += size
         if self._bytes > BUFFER_BYTES:
-            self._source.pause("backlog")
+            self._pause()
         if not self.is_busy:
             self.is_busy = True
             self._task = asyncio.create_task(self._run())
@@ -246,6 +248,7 @@ class Backlog:
     def cancel(self) -> None:
         """Discards the current and all future steps."""
         self.is_busy = True
+        self._steps.clear()
         if self._task is not None:
             self._task.cancel()
 
@@ -257,7 +260,7 @@ class Backlog:
                     await result
                 self._bytes -= size
         except Exception:
-            self._source.transport.abort()
+            self._abort()
             raise
         self.is_busy = False
-        self._source.resume("backlog")
+        self._resume()

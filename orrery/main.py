@@ -12,9 +12,9 @@ from typing import cast
 
 from cluster.deployment.catalog import SERVICES
 from orrery.cli.cluster_arguments import add_cluster_arguments
-from orrery.cli.command_parser import COMPLETE, CONTROLLER, LazyCommandParser, keep_abbreviations
+from orrery.cli.command_parser import COMPLETE, CONTROLLER, LazyCommandParser
 from plugin.arguments import add_data_dir
-from plugin.local.discovery import ParentCluster
+from plugin.local.discovery import NamedDirectory, ParentCluster
 
 COMMANDS = {
     "init": ("orrery.init.command", "write orrery.toml, optionally from a compose file"),
@@ -157,6 +157,11 @@ def _run_command(command: str, options: dict[str, object], argv: Sequence[str]) 
             from orrery.configuration.reference import config
 
             return config(**options)  # type: ignore[arg-type]  # names and types are those of command_parser
+        data_dir = options.get("data_dir")
+        if data_dir and data_dir == os.environ.get("ORRERY_DATA_DIR") and not isinstance(data_dir, NamedDirectory):
+            from orrery.project.other_project import reject_other_project
+
+            reject_other_project(str(data_dir))
         if command in STACK_COMMANDS and not options.get("admin") and not options.get("registry"):
             from orrery.container.stack import forward_to_stack
 
@@ -249,12 +254,10 @@ def _add_lifecycle_commands(add_command: Callable[..., LazyCommandParser]) -> No
     up.add_argument(
         "-d", "--detach", action="store_true", help="return when the cluster is ready, and leave it running"
     )
-    keep_abbreviations(up, "--detach", "--de")
-    keep_abbreviations(up, "--port-base", "--po", "--por", "--port")
 
-    add_command("env", "print the environment variables that clients read").add_argument(
-        "--json", dest="as_json", action="store_true", help="one object instead of shell exports"
-    )
+    env = add_command("env", "print the environment variables that clients read").add_mutually_exclusive_group()
+    env.add_argument("--json", dest="as_json", action="store_true", help="one object instead of shell exports")
+    env.add_argument("--explain", action="store_true", help="show the source of each variable, without secrets")
     status = add_command("status", "show the state of each node and any problems")
     status.add_argument("--json", dest="as_json", action="store_true", help="print JSON")
     status.add_argument("--registry", metavar="HOST:PORT,...", help="show the cluster of this registry instead")

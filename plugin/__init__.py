@@ -5,6 +5,9 @@ The command finds these optional modules of `services/NAME/operations/` through 
     module            defines             see
     command.py        a subcommand        plugin.arguments, plugin.errors, plugin.service_api, plugin.connection
     environment.py    derived_variables   plugin.local.environment
+    layout.py         layout_settings     orrery.supervision.layout
+    alternatives.py   ALTERNATIVES        plugin.alternatives
+    images.py         IMAGES              plugin.images.support
     installation.py   check_installation  orrery up, orrery doctor
     settings.py       check_files         orrery.configuration.settings
     views.py          VIEWS               plugin.views

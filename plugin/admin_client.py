@@ -69,7 +69,7 @@ def _connect(host: str, port: int, timeout_s: float, tls: "ClientCertificate | N
 
     try:
         context = ssl.create_default_context(cafile=tls.ca)
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Nodes of release 0.4 fail this default of Python 3.13.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Certificates that release 0.4 issued fail this check.
         context.load_cert_chain(tls.certificate, tls.key)
         return context.wrap_socket(connection, server_hostname=host)
     except BaseException:

@@ -4,11 +4,11 @@ import argparse
 import os
 from typing import TypeAlias
 
-from plugin.local.discovery import NamedDirectory, default_data_dir
+from plugin.local.discovery import NamedDirectory, OptionAddress, default_data_dir
 
 DATA_DIR_HELP = "$ORRERY_DATA_DIR, or .orrery here or next to orrery.toml"
 _NOT_GIVEN = "\0"
-"""The default of --data-dir. argparse converts it only for the chosen command, so the search runs at most once."""
+"""The default of an option. argparse converts it only for the chosen command, so a search runs at most once."""
 
 Actions: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 
@@ -31,11 +31,14 @@ def add_data_dir(command: argparse.ArgumentParser, what: str = "a local cluster'
     )
 
 
-def add_addresses_option(command: argparse.ArgumentParser, option: str, variable: str, what: str) -> None:
+def add_addresses_option(
+    command: argparse.ArgumentParser, option: str, variable: str, what: str, metavar: str = "HOST:PORT,..."
+) -> None:
     """Declares the option for the addresses of a service, which `orrery env` puts into `variable`."""
     command.add_argument(
         option,
-        metavar="HOST:PORT,...",
-        default=os.environ.get(variable),
+        metavar=metavar,
+        default=_NOT_GIVEN,
+        type=lambda text: os.environ.get(variable) if text == _NOT_GIVEN else OptionAddress(text),
         help=f"{what} (default: ${variable}, or those of the cluster in --data-dir)",
     )

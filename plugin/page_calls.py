@@ -24,6 +24,7 @@ PREVIEW_BYTES = 200
 """The most bytes of a value in a row of a list."""
 VALUE_BYTES_MAX = 2 << 20
 """The most bytes of a value in the viewer."""
+READER_VALUE_BYTES_MAX = 4000
 SEARCH_S = 0.5
 """The time after which a search returns the rows that it has found, with a cursor from which the page continues."""
 SEARCH_TEXT_MAX = 1024
@@ -84,6 +85,12 @@ class CallContext:
     user_aws_credentials: Credentials | None = None
     may_read_protected_data: bool = False
     """Whether the call may read data whose port requires a secret, as a call with `needs_key` does."""
+    is_reader: bool = False
+    """Whether the caller has `token` only because the call is `for_readers`. It gets only previews of the data."""
+
+    @property
+    def value_bytes_max(self) -> int:
+        return READER_VALUE_BYTES_MAX if self.is_reader else VALUE_BYTES_MAX
 
     def aws_variables(self) -> dict[str, str]:
         """Returns the `AWS_...` variables of `orrery env`, with the user's credentials.
@@ -114,6 +121,8 @@ class Call:
     changes_data: bool = False
     needs_key: bool = False
     """Whether the service's port requires a secret even without users, so that anonymous visitors must not read."""
+    for_readers: bool = False
+    """Whether single sign-on's role `read` may run it in a cluster with users. It then has the operator's token."""
 
 
 async def list_by_prefix(context: CallContext, path: str, field: str, asked: ListByPrefix) -> ListPage[Any]:
@@ -124,7 +133,7 @@ async def list_by_prefix(context: CallContext, path: str, field: str, asked: Lis
 
 
 def retried_call(
-    run: Callable[[CallContext, Any], Awaitable[object]], parameters: type[Struct], *, needs_key: bool = False
+    run: Callable[[CallContext, Any], Awaitable[object]], parameters: type[Struct], **permissions: bool
 ) -> Call:
     """Returns a call that is repeated once after the status 503. A node that has just lost its quorum is ready until
     about the time when its first request fails, so `ready_node_first` then chooses another.
@@ -138,4 +147,4 @@ def retried_call(
                 raise
         return await run(context, arguments)
 
-    return Call(run_twice, parameters, needs_key=needs_key)
+    return Call(run_twice, parameters, **permissions)

@@ -31,6 +31,10 @@ class ServicePages:
     """The name of the port that serves `api_paths`, if it is not the service's usual JSON port."""
     kind: str = ""
     """The kind of resource that `api_paths` reveal, if a `read` grant for that kind is sufficient."""
+    closed_to_readers: tuple[str, ...] = ()
+    """The pages in `titles` that show nothing without a call that is not `for_readers`."""
+    needs_key: bool = False
+    """Whether all pages show nothing without a call that `needs_key`."""
 
     def find_file(self, name: str) -> Path | None:
         """Returns the file that is served as `name`, or None if there is none. Packages are not imported."""

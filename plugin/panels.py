@@ -24,6 +24,15 @@ class RequestMetricSpec(NamedTuple):
     """The name of the metric label that distinguishes request types."""
     errors: str
     """The selector of the error counter, including its labels."""
+    labels: str = "SELECTED"
+    """The label matchers of the histogram."""
+
+
+def protocol_requests(protocol: str, errors: str = "") -> RequestMetricSpec:
+    """Returns the request pipeline's metrics of one protocol. `errors` replaces the selector of failed requests."""
+    labels = f'SELECTED, protocol="{protocol}"'
+    failures = f'orrery_requests_total{{{labels}, outcome="failed"}}'
+    return RequestMetricSpec("orrery_request_seconds", "operation", errors or failures, labels)
 
 
 GRPC_REQUESTS = RequestMetricSpec(

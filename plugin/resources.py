@@ -1,20 +1,24 @@
 """The resources that a project file declares in `[create]`.
 
-The service of each kind has the module `operations/resources.py`, with two functions:
+The service of each kind has the module `operations/resources.py`, with three functions:
 
 - `validate(resource)` raises ValueError if the service would reject the resource.
 - `connect(directory, variables)` is an asynchronous context manager that yields a `Create` function. `variables` are
   those of `orrery env`.
+- `revert(directory, variables, old, new)` is a coroutine that returns the options that `old` has and `new` lacks to
+  their defaults. `new` is None if the file no longer has the resource. It keeps a value that a client has changed,
+  creates nothing and deletes no data. It raises OperatorError if the default of an option of `new` could delete data.
 
 The service of `Database` also has `initialize`, which runs the init files once. It is called at every start.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
+from cluster.deployment.catalog import SERVICES
 from plugin.errors import OperatorError
 
 PARTITIONS_MAX = 2**31 - 1
@@ -23,8 +27,11 @@ PARTITIONS_MAX = 2**31 - 1
 class Resource(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A named resource of a service."""
 
-    service: ClassVar[str]
     name: str
+
+    @property
+    def service(self) -> str:
+        return service_of(type(self))
 
     @classmethod
     def noun(cls) -> str:
@@ -35,23 +42,20 @@ class Resource(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Bucket(Resource, frozen=True):
     """An S3 bucket."""
 
-    service = "objects"
     public: bool | None = None
-    """Whether anonymous clients can read the objects. None leaves the bucket's policy unchanged."""
+    """Whether anonymous clients can read the objects. None keeps a policy that a client has set."""
     versioning: bool = False
 
 
 class Queue(Resource, frozen=True):
     """An SQS queue. It is a FIFO queue if its name ends with `.fifo`."""
 
-    service = "broker"
     attributes: dict[str, Any] = {}
 
 
 class Topic(Resource, frozen=True):
     """A Kafka topic."""
 
-    service = "broker"
     partitions: Annotated[int, msgspec.Meta(ge=1, le=PARTITIONS_MAX)] | None = None
     config: dict[str, Any] = {}
 
@@ -66,7 +70,6 @@ class QueueSubscription(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 class SnsTopic(Resource, frozen=True):
     """An SNS topic. It is a FIFO topic if its name ends with `.fifo`."""
 
-    service = "notifications"
     attributes: dict[str, Any] = {}
     subscriptions: list[str | QueueSubscription] = []
 
@@ -81,21 +84,19 @@ class SnsTopic(Resource, frozen=True):
 
 
 class Role(Resource, frozen=True):
-    """A PostgreSQL role that can log in."""
+    """A SQL role that can log in."""
 
-    service = "postgres"
     password: str = ""
     """If empty, the role has the superuser's password."""
     superuser: bool | None = None
-    """None leaves the attribute unchanged. Likewise for `createdb` and `replication`."""
+    """None keeps a value that a client has set. Likewise for `createdb` and `replication`."""
     createdb: bool | None = None
     replication: bool | None = None
 
 
 class Database(Resource, frozen=True):
-    """A PostgreSQL database."""
+    """A SQL database."""
 
-    service = "postgres"
     owner: str = ""
     extensions: list[str] = []
     init: list[str] = []
@@ -111,6 +112,12 @@ KINDS: dict[str, type[Resource]] = {
     "databases": Database,
 }
 """The resource types, by their key in `[create]`, in the order in which they are created."""
+
+
+def service_of(kind: type[Resource]) -> str:
+    """Returns the service whose spec declares a resource type."""
+    return next(spec.name for spec in SERVICES.values() for key in spec.resource_kinds if KINDS[key] is kind)
+
 
 Create = Callable[[Resource], Awaitable[None]]
 """Creates a resource, or applies its options if it exists. Raises OperatorError."""

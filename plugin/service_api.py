@@ -25,7 +25,6 @@ from runtime.real import EventLoopNet
 T = TypeVar("T")
 
 CHUNK_BYTES = 64 * 1024
-STREAM_BYTES_MAX = 4 << 20
 FORWARDED_BYTES_MAX = 32 << 20
 RELAY_BUFFER_BYTES_MAX = 1 << 20
 READINESS_S_MAX = 2.0
@@ -55,23 +54,6 @@ async def request_json(
             problem = problem.get("reason", str(problem))
         raise HttpError(reply.status, problem)
     return document
-
-
-async def fetch_stream_messages(http: HttpClient, url: Url) -> list[Any]:
-    """Returns the messages of a streaming method, as many as fit into STREAM_BYTES_MAX. Raises HttpError, OSError."""
-    data = bytearray()
-    async with await http.request("GET", url, [("host", url.authority)], b"") as reply:
-        while len(data) < STREAM_BYTES_MAX and (chunk := await reply.stream.read(CHUNK_BYTES)):
-            data += chunk
-    try:
-        if reply.status != 200:
-            error = msgspec.json.decode(data)
-            raise HttpError(reply.status, error.get("error", error)["message"])
-        *complete_lines, _ = data.split(b"\n")
-        lines = [msgspec.json.decode(line) for line in complete_lines]
-    except msgspec.DecodeError as error:
-        raise BadResponse(str(error)) from error
-    return [line["result"] for line in lines if "result" in line]
 
 
 async def read_response(http: HttpClient, url: Url, method: str = "GET", data: bytes = b"") -> tuple[int, bytes]:
@@ -136,10 +118,6 @@ class ServiceApiClient:
     async def query(self, target: str, body: object) -> Any:
         """Sends a POST that changes no data, and that can therefore be repeated on another node. Raises HttpError."""
         return await self._call_any_node(target, partial(request_json, body=body))
-
-    async def stream(self, target: str) -> list[Any]:
-        """Returns the messages of a streaming method that ends by itself. Raises HttpError."""
-        return await self._call_any_node(target, fetch_stream_messages)
 
     async def forward(self, target: str, method: str = "GET", data: bytes = b"") -> tuple[int, bytes]:
         """Sends a request to any node that responds, and returns the status and body. Raises HttpError if none does."""

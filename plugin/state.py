@@ -37,7 +37,7 @@ class TooManyEntries(Exception):
 
 @dataclass(slots=True)
 class ServiceState:
-    """The data of one service. A place is a protocol and a table, key, bucket or queue, such as `postgres:tasks`."""
+    """The data of one service. A place is a protocol and a table, key, bucket or queue, such as `s3:uploads`."""
 
     entries: list[tuple[str, Mapping[str, object]]] = field(default_factory=list)
     """The place and the fields of each row, key, object or message. Their order has no meaning."""

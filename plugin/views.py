@@ -1,10 +1,9 @@
-"""Paginated views of the data that services store.
+"""The lists in the console's sidebar, for state that no page shows, such as nodes, drives and shards.
 
 A service declares its views in `VIEWS` of `services/NAME/operations/views.py`. Most are an `ApiView`, which names a
 list in the service's JSON API and the columns to show.
 """
 
-import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -72,15 +71,9 @@ class View(ABC):
     filter_label: str = "Prefix"
     """The label of the text field whose value is `ViewQuery.prefix`."""
     needs_key: bool = False
+    """Whether the service's port requires a secret, so that anonymous visitors must not see the rows."""
     reads_admin_port: bool = False
     """Whether the data comes from an admin port, which requires the `admin` grant."""
-
-    def requires_key(self, api: ServiceApiClient) -> bool:
-        """Returns whether the service's port requires a secret, so that anonymous visitors must not see the rows.
-
-        A view overrides it if the result depends on the cluster's configuration.
-        """
-        return self.needs_key
 
     @abstractmethod
     async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
@@ -120,8 +113,6 @@ class ApiView(View):
     none: str
     next: str = ""
     """The response field with the next page's cursor, or empty if the API does not paginate."""
-    each: str = ""
-    """The URL path template that fetches the object for `{name}`, if the API lists only names; else ""."""
     details: ApiTable | None = None
 
     @property
@@ -148,9 +139,6 @@ class ApiView(View):
             end = start + PAGE
             next_start = str(end) if len(items) > end else ""
             items = items[start:end]
-        if self.each:
-            targets = [self.each.format(name=quote(name, safe="")) for name in items]
-            items = await asyncio.gather(*map(api.request, targets))
         opened = next((item for item in items if self._row_name(item) == asked.opened), None)
         details = None
         if self.details and opened:
@@ -162,7 +150,7 @@ class ApiView(View):
         return RowPage(rows, next_start, note, details)
 
     def _row_name(self, item: Any) -> str:
-        return item if isinstance(item, str) else _format_cells(item, self.columns)[0]
+        return _format_cells(item, self.columns)[0]
 
 
 def _format_cells(item: Any, columns: Mapping[str, Cell]) -> list[str]:

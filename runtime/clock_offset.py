@@ -11,7 +11,7 @@ Decision: docs/decisions/0210-clock-offset.md.
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from runtime.runtime import Clock
@@ -20,7 +20,18 @@ POLL_S = 0.001
 DELIVERY_WAIT_S_MAX = 5.0
 """The longest wait for a delivery. Its target may be full, or may be the program that waits for the advance."""
 
-Handler = Callable[[], Awaitable[None]]
+
+@dataclass(slots=True)
+class Unfinished:
+    """The work that was due in an advance, and has not been done. Each item is a name such as `schedule report`."""
+
+    pending: list[str] = field(default_factory=list)
+    """The work that continues after the advance has returned."""
+    capped: list[str] = field(default_factory=list)
+    """The work of which a limit has left out a part."""
+
+
+Handler = Callable[[], Awaitable[Unfinished | None]]
 Store = Callable[[float], Awaitable[None]]
 
 
@@ -77,7 +88,7 @@ class ClockOffset:
         return lambda: read_s() + self.offset_s
 
     def on_advance(self, stage: Stage, handler: Handler) -> None:
-        """Adds a handler, which must return only when the work that is due has been done."""
+        """Adds a handler, which must do the work that is due, and return what it has not done."""
         self._handlers[stage].append(handler)
 
     async def add_store(self, stored_s: float, store: Store) -> None:
@@ -89,7 +100,7 @@ class ClockOffset:
                 await store(self.offset_s)
             self._stores.append(store)
 
-    async def advance(self, seconds: float) -> None:
+    async def advance(self, seconds: float) -> Unfinished:
         """Moves the clock forward, and runs the handlers. Raises the errors of the stores and of the handlers."""
         assert self.is_adjustable
         assert seconds >= 0
@@ -97,19 +108,23 @@ class ClockOffset:
             await self._run(Stage.BEFORE)
             await self._set(self.offset_s + seconds)
             self.step_s = seconds
+            unfinished = Unfinished()
             try:
-                await self._run(Stage.EXPIRY)
-                await self._run(Stage.CONSEQUENCES)
-                await self._run(Stage.FAN_OUT)
+                for stage in (Stage.EXPIRY, Stage.CONSEQUENCES, Stage.FAN_OUT):
+                    for result in await self._run(stage):
+                        unfinished.pending += result.pending
+                        unfinished.capped += result.capped
             finally:
                 self.step_s = 0.0
+            return unfinished
 
     async def _set(self, offset_s: float) -> None:
         await asyncio.gather(*(store(offset_s) for store in self._stores))
         self.offset_s = offset_s
 
-    async def _run(self, stage: Stage) -> None:
-        await asyncio.gather(*(handler() for handler in self._handlers[stage]))
+    async def _run(self, stage: Stage) -> list[Unfinished]:
+        results = await asyncio.gather(*(handler() for handler in self._handlers[stage]))
+        return [result for result in results if result is not None]
 
 
 async def wait_until(condition: Callable[[], bool]) -> None:

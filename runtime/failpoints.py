@@ -53,6 +53,3 @@ def disarm(name: str) -> None:
 def disarm_all() -> None:
     """Removes the actions of all failpoints."""
     _armed.clear()
-
-
-sites = registered_names  # The name in earlier releases.

@@ -27,6 +27,9 @@ _OPEN_FILES_FALLBACK = 10_240
 
 _is_fsync_disabled = False
 
+NOT_OWNER = 0o077
+"""The permission bits of a file's group and of others."""
+
 
 def disable_fsync() -> None:
     """Turns off syncs in this process and its forks, like PostgreSQL's `fsync = off`. Only test clusters use it.
@@ -213,3 +216,11 @@ def boot_id() -> str:
             return file.read().strip()
     except OSError:
         return ""
+
+
+def restrict_to_owner(path: "str | os.PathLike[str]") -> None:
+    """Removes the permissions of the group and of others, unless the path is missing or its mode cannot be changed."""
+    with suppress(OSError):  # A volume may belong to another user, and some file systems have no modes.
+        mode = os.stat(path).st_mode
+        if mode & NOT_OWNER:
+            os.chmod(path, mode & ~NOT_OWNER)

@@ -92,19 +92,21 @@ class StopSignal:
                     each.cancel()
 
 
-def run_process(main: Callable[[StopSignal], Awaitable[None]], stop_timeout_s: float) -> int:
+def run_process(
+    main: Callable[[StopSignal], Awaitable[None]], stop_timeout_s: float, is_saving: Callable[[], bool] = lambda: False
+) -> int:
     """Runs `main` on uvloop and returns the exit code for `sys.exit`.
 
     SIGTERM and SIGINT set the StopSignal. `main` then has `stop_timeout_s` seconds to return before it is cancelled,
     and the same time again to finish cancellation. A second signal exits immediately. Threads that are still running
-    CLOSE_S_MAX after `main` ends are abandoned.
+    CLOSE_S_MAX after `main` ends are abandoned. The first timeout starts again whenever it ends while `is_saving`.
     """
     gc.set_threshold(*_GC_THRESHOLDS)
     # Login shells default to 1,024 descriptors, so that many idle clients would lock out all others.
     raise_open_file_limit()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.get_loop().set_default_executor(ThreadPoolExecutor(_THREADS_MAX, "asyncio"))
-        code = runner.run(_run_with_signal_handling(main, stop_timeout_s))
+        code = runner.run(_run_with_signal_handling(main, stop_timeout_s, is_saving))
         closing = threading.Timer(CLOSE_S_MAX, os._exit, (code,))
         closing.daemon = True
         closing.start()
@@ -112,7 +114,9 @@ def run_process(main: Callable[[StopSignal], Awaitable[None]], stop_timeout_s: f
     return code
 
 
-async def _run_with_signal_handling(main: Callable[[StopSignal], Awaitable[None]], stop_timeout_s: float) -> int:
+async def _run_with_signal_handling(
+    main: Callable[[StopSignal], Awaitable[None]], stop_timeout_s: float, is_saving: Callable[[], bool]
+) -> int:
     loop = asyncio.get_running_loop()
     stop = StopSignal()
 
@@ -131,8 +135,10 @@ async def _run_with_signal_handling(main: Callable[[StopSignal], Awaitable[None]
     collector = loop.create_task(collect_after_growth(), name="garbage collection")
     try:
         await asyncio.wait([work, stop_requested], return_when=asyncio.FIRST_COMPLETED)
-        if not work.done():
+        while not work.done():
             await asyncio.wait([work], timeout=stop_timeout_s)
+            if not is_saving():
+                break
         if not work.done():
             _log.error("did not stop in time", extra={"stop_timeout_s": stop_timeout_s, "tasks": _task_names()})
             work.cancel()

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Executor
 from typing import Any, Self, TypeVar
 
 T = TypeVar("T")
@@ -23,7 +24,9 @@ async def wait_for_event(event: asyncio.Event, within_s: float | None) -> bool:
         return False
 
 
-async def run_exclusively(lock: asyncio.Lock | asyncio.Semaphore, step: Callable[[], T]) -> T:
+async def run_exclusively(
+    lock: asyncio.Lock | asyncio.Semaphore, step: Callable[[], T], pool: Executor | None = None
+) -> T:
     """Calls `step` in a thread. It holds `lock` until the step ends, so cancelled requests cannot fill the pool."""
 
     def release(done: asyncio.Future[T]) -> None:
@@ -33,7 +36,7 @@ async def run_exclusively(lock: asyncio.Lock | asyncio.Semaphore, step: Callable
 
     await lock.acquire()
     try:
-        future = asyncio.get_running_loop().run_in_executor(None, step)
+        future = asyncio.get_running_loop().run_in_executor(pool, step)
     except RuntimeError:  # The executor has stopped, or cannot start a thread.
         lock.release()
         raise

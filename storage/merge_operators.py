@@ -33,6 +33,3 @@ class AppendOperator:
 
     def combine(self, operands: list[bytes]) -> bytes:
         return b"".join(operands)
-
-
-Counter = CounterOperator  # The name in earlier releases.

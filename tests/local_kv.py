@@ -72,12 +72,8 @@ class LocalNode:
         random: Randomness,
         settings: KvSection | None = None,
         link: LessorClient | None = None,
-        has_leased_txn: bool = True,
     ) -> "AsyncIterator[LocalNode]":
-        """Serves for the duration of the context. `link` connects to a remote leader; by default there is none.
-
-        Without `has_leased_txn`, the member lacks the LeasedTxn service, as release 0.5 does.
-        """
+        """Serves for the duration of the context. `link` connects to a remote leader; by default there is none."""
         identity: ClusterIdentity = build_identity("local", "kv-1", ["kv-1=127.0.0.1:1", "kv-2=127.0.0.1:2"])
         machine = KvStateMachine()
         replica: LocalReplica[Result] = LocalReplica(machine, member_id=identity.member.id)
@@ -96,8 +92,7 @@ class LocalNode:
         size_max = node.settings.request_bytes_max + GRPC_OVERHEAD_BYTES
         server = aio.server(options=(("grpc.max_receive_message_length", size_max), ("grpc.so_reuseport", 0)))
         node.add_client_servicers(server)
-        if has_leased_txn:
-            node.add_leased_txn_servicer(server)
+        node.add_leased_txn_servicer(server)
         add_lessor_servicer(server, [node])
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()

@@ -177,12 +177,12 @@ def _profiles_line(spec: ServiceSpec) -> str:
     if not spec.is_optional:
         return ""
     names = [name for name in SERVICES if spec.name in services_with_dependencies([name])]
-    return f"    profiles: {json.dumps(names if spec.runs_external_server else [*names, 'all'])}\n"
+    return f"    profiles: {json.dumps(names if spec.external else [*names, 'all'])}\n"
 
 
 def _image_lines(spec: ServiceSpec) -> str:
-    """Returns the lines that select an image with the service's external server, if it has one."""
-    if not spec.runs_external_server:
+    """Returns the lines for a service's external server: its image, and time for a shutdown that makes progress."""
+    if not spec.external:
         return ""
     return f"""\
     image: ${{ORRERY_{spec.name.upper()}_IMAGE:-orrery-{spec.name}:local}}
@@ -192,6 +192,7 @@ def _image_lines(spec: ServiceSpec) -> str:
       args:
         BASE: ${{ORRERY_BASE:-python:3.11-slim}}
         WITH: {spec.name}
+    stop_grace_period: 1h
 """
 
 

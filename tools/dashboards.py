@@ -64,8 +64,8 @@ def _request_panels(requests: RequestMetricSpec | None) -> tuple[Panel, ...]:
         return ()
     histogram = requests.histogram
     kind = requests.kind
-    took = f"sum by (le) (rate({histogram}_bucket{{SELECTED}}[$__rate_interval]))"
-    counted = f"sum by ({kind}) (rate({histogram}_count{{SELECTED}}[$__rate_interval]))"
+    took = f"sum by (le) (rate({histogram}_bucket{{{requests.labels}}}[$__rate_interval]))"
+    counted = f"sum by ({kind}) (rate({histogram}_count{{{requests.labels}}}[$__rate_interval]))"
     return (
         Panel("Requests", counted, f"{{{{{kind}}}}}", "reqps"),
         Panel("Errors", f"sum by (node) (rate({requests.errors}[$__rate_interval]))", unit="reqps"),

@@ -3,17 +3,14 @@
 The layers move to `orrery._layers`, and all import statements are rewritten to match: see `wheel_layers.py`.
 """
 
-import re
 import runpy
 import shutil
-from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
-_IMPORT = re.compile(r"^( *+)(?:from ((\w++)[\w.]*+) import |import ((\w++)[\w.]*+)( as )?)", re.MULTILINE)
 _IMAGE_FILES = (
     *("deploy/Dockerfile", "deploy/awslocal", "deploy/healthy", "deploy/install-postgres", "pyproject.toml", "LICENSE"),
     *(f"requirements/{name}.lock" for name in ("aws-cli", "extras/postgres", "proto", "runtime")),
@@ -39,8 +36,9 @@ class Hook(BuildHookInterface[Any]):
             shutil.copytree(root / layer, layers / layer, ignore=ignored)
         if runpy.run_path(str(root / "tools/proto.py"))["generate"](layers / "cluster/pb", typed=False):
             raise RuntimeError("protoc failed")
+        rewrite_imports = runpy.run_path(str(root / "tools/import_rewriting.py"))["rewrite_imports"]
         for path in package.rglob("*.py"):
-            path.write_text(rewrite_imports(path.read_text("utf-8"), names["LAYERS"], names["PREFIX"]), "utf-8")
+            path.write_text(rewrite_imports(path.read_text("utf-8"), names["LAYERS"], "orrery._layers"), "utf-8")
         shutil.copy(root / "tools/wheel_layers.py", layers / "__init__.py")
         with (package / "__init__.py").open("a", encoding="utf-8") as file:
             file.write("\nfrom orrery import _layers\n")
@@ -49,19 +47,3 @@ class Hook(BuildHookInterface[Any]):
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(root / name, target)
         build_data["force_include"][str(package)] = "orrery"
-
-
-def rewrite_imports(source: str, layers: Sequence[str], prefix: str) -> str:
-    """Returns the source with `prefix` before every import of a layer. Line numbers do not change."""
-
-    def rewrite(found: re.Match[str]) -> str:
-        indent, origin, origin_top, module, module_top, alias = found.groups()
-        if origin_top in layers:
-            return f"{indent}from {prefix}{origin} import "
-        if module_top not in layers:
-            return found[0]
-        # `import a.b` binds the name `a`.
-        binding = "" if alias else f"from {prefix[:-1]} import {module_top}; "
-        return f"{indent}{binding}import {prefix}{module}{alias or ''}"
-
-    return _IMPORT.sub(rewrite, source)

@@ -12,7 +12,7 @@ HEAP = "-Xmx1G"
 class KafkaBrokers:
     """A Kafka cluster with replication factor 3, `min.insync.replicas=2` and, as is Kafka's default, no fsync."""
 
-    def __init__(self, folder: Path, settings: dict[str, str] | None = None) -> None:
+    def __init__(self, folder: Path) -> None:
         base = free_block()
         ports = [(base + 2 * number, base + 2 * number + 1) for number in range(3)]
         self.bootstrap = ",".join(f"127.0.0.1:{port}" for port, _ in ports)
@@ -35,7 +35,6 @@ class KafkaBrokers:
                 "offsets.topic.replication.factor": "3",
                 "transaction.state.log.replication.factor": "3",
                 "group.initial.rebalance.delay.ms": "0",
-                **(settings or {}),
             }
             config = data / "server.properties"
             config.write_text("".join(f"{name}={value}\n" for name, value in properties.items()))

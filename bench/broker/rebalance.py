@@ -1,7 +1,7 @@
 """Benchmarks rebalances of 20 consumers: `python -m bench.broker.rebalance`, or `make bench-broker-rebalance`.
 
-The consumers are librdkafka's, with the consumer protocol (KIP-848). They learn of a rebalance through heartbeats, so
-Kafka runs with Orrery's heartbeat interval instead of its default of five seconds.
+The consumers are librdkafka's, with the consumer protocol (KIP-848). They learn of a rebalance through heartbeats. For
+a group of this size, Orrery has Kafka's default interval of five seconds.
 """
 
 import argparse
@@ -15,13 +15,8 @@ from bench import prerequisites
 from bench.broker.__main__ import Brokers, OrreryBrokers, run_load
 from bench.broker.kafka import KafkaBrokers
 from bench.report import Headline, print_table, record_headline
-from services.broker.groups.modern import HEARTBEAT_INTERVAL_MS
 
 LOAD = "rebalance rebalance --partitions=60"
-KAFKA_SETTINGS = {
-    "group.consumer.heartbeat.interval.ms": str(HEARTBEAT_INTERVAL_MS),
-    "group.consumer.min.heartbeat.interval.ms": str(HEARTBEAT_INTERVAL_MS),
-}
 ROWS = {"all_join_s": "20 consumers join, s", "one_leaves_s": "one leaves, s", "one_joins_s": "one joins, s"}
 
 
@@ -47,7 +42,7 @@ def main() -> None:
     with ExitStack() as stack:
         temporary = tempfile.TemporaryDirectory(prefix="orrery-bench-", dir=os.environ.get("BENCH_DIR"))
         folder = Path(stack.enter_context(temporary))
-        kafka = stack.enter_context(closing(KafkaBrokers(folder / "kafka", KAFKA_SETTINGS)))
+        kafka = stack.enter_context(closing(KafkaBrokers(folder / "kafka")))
         orrery = stack.enter_context(closing(OrreryBrokers(folder / "orrery")))
         results = measure({"orrery": orrery, "kafka": kafka}, options.rounds)
     rows = [(title, results["orrery"][metric], results["kafka"][metric]) for metric, title in ROWS.items()]

@@ -1,4 +1,4 @@
-"""Compares the speed of this checkout with a release: `python -m bench.release [--from 0.5] [--rounds N] [NAME ...]`.
+"""Compares the speed of this checkout with a release: `python -m bench.release [--from 0.6] [--rounds N] [NAME ...]`.
 
 Each round starts new servers of both versions for each benchmark, because identical processes differ in speed. After a
 warm-up, the versions run each workload in short turns in the order ABBA, which cancels a drift of the machine's speed.
@@ -33,7 +33,7 @@ from bench.release.workloads import BATCHED, BENCHMARKS, Benchmark, Side
 from bench.report import print_table
 from bench.turns import PAUSE_S
 from tests.conformance.clusters import ORRERY
-from tests.upgrade.release import COMMITS, ROOT, make_release, release_skip_reason, write_launcher
+from tests.upgrade.release import PREVIOUS, ROOT, make_release, release_skip_reason, write_launcher
 
 THIS_CHECKOUT = "."
 BASELINE = 0
@@ -153,7 +153,7 @@ def main() -> int:
     parser.add_argument(
         "--from",
         dest="baseline",
-        default=list(COMMITS)[-1],
+        default=PREVIOUS,
         metavar="RELEASE",
         help=f"a release number or commit hash, or `{THIS_CHECKOUT}` to compare this checkout with itself "
         "(default: %(default)s)",
@@ -177,11 +177,8 @@ def main() -> int:
     elif reason := release_skip_reason(options.baseline):
         parser.error(reason)
     else:
-        release = make_release(options.baseline)
-        if missing := [name for name in names if name not in (*release.services, "replica")]:
-            parser.error(f"release {options.baseline} has no {', '.join(missing)}; name the other benchmarks")
         baseline_name = options.baseline
-        baseline = release.orrery
+        baseline = make_release(options.baseline).orrery
     # The virtual environment may belong to another checkout. A release's executable ignores this variable.
     os.environ["PYTHONPATH"] = os.pathsep.join([str(ROOT), str(ROOT / "clients" / "python")])
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # Stops the detached clusters.

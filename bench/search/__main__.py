@@ -58,7 +58,7 @@ def measure_scans(ours: Server, peer: Server, arguments: argparse.Namespace) -> 
     for server in (ours, peer):
         index_documents(server, "scanned", SCAN_PROPERTIES, documents)
     measure_queries([peer], "scanned", documents, queries, arguments.warm_up_rounds, SCAN_WORKLOADS)
-    measure_queries([ours], "scanned", documents, 1, 1, SCAN_WORKLOADS)  # An idle node has released its columns.
+    measure_queries([ours], "scanned", documents, 1, 1, SCAN_WORKLOADS)  # This reads the columns.
     return measure_queries([ours, peer], "scanned", documents, queries, arguments.rounds, SCAN_WORKLOADS)
 
 

@@ -9,7 +9,18 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 PACKAGE = "pytest_orrery"
-SHARED_FILES = ("cluster.py", "command.py", "connections.py", "fault.py", "mail.py", "plugin.py", "session_fixtures.py")
+SHARED_FILES = (
+    "cluster.py",
+    "command.py",
+    "connections.py",
+    "fault.py",
+    "mail.py",
+    "namespaces.py",
+    "plugin.py",
+    "private_network.py",
+    "project_sockets.py",
+    "session_fixtures.py",
+)
 
 
 class Hook(BuildHookInterface):  # type: ignore[type-arg]  # The number of type parameters depends on the version.

@@ -6,6 +6,7 @@ imported from the modules that define them, so unused modules are not copied.
 """
 
 import ast
+import runpy
 import shutil
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -73,6 +74,7 @@ class Modules:
 
     def __init__(self, repository: Path) -> None:
         self._repository = repository
+        self._rewrite_imports = runpy.run_path(str(repository / "tools/import_rewriting.py"))["rewrite_imports"]
         self.wanted: set[str] = set()
         """Modules that the rewritten ones import."""
 
@@ -83,20 +85,7 @@ class Modules:
 
     def rewritten(self, source: str) -> str:
         """Returns `source` with imports of the layers rewritten to refer to the copied modules."""
-        lines = source.splitlines()
-        imports = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ImportFrom)]
-        # Later imports are replaced first, so that the line numbers of earlier ones remain valid.
-        for node in sorted(imports, key=lambda node: -node.lineno):
-            module = str(node.module)
-            if module.split(".")[0] in LAYERS:
-                indent = " " * node.col_offset
-                replacements = []
-                for alias in node.names:
-                    origin, name = self._find_definition(module, alias.name)
-                    local_name = alias.asname or alias.name
-                    replacements.append(f"{indent}from {TARGET}.{origin} import {name} as {local_name}")
-                lines[node.lineno - 1 : node.end_lineno] = replacements
-        return "\n".join(lines) + "\n"
+        return str(self._rewrite_imports(source, LAYERS, TARGET, self._find_definition))
 
     def _find_definition(self, module: str, name: str) -> tuple[str, str]:
         """Returns the module or package that defines `name`, and its name there."""

@@ -49,6 +49,7 @@ class AwsAuthenticator:
 
     def __init__(self, process: "Process", section: AwsSection) -> None:
         self._clock = process.runtime.clock
+        self._offset = process.clock_offset
         self._section = section
         self._access = process.users.access if process.users is not None else None
         is_open = not section.root_secret_key and process.tls is None
@@ -103,7 +104,8 @@ class AwsAuthenticator:
         if request.query:
             query = dict(parse_form(request.query))
             if "X-Amz-Expires" in query:
-                sigv4.check_query_expiry(query, self._clock.wall_s())
+                now_s = sigv4.signer_now_s({}, query, self._clock.wall_s(), self._offset.offset_s)
+                sigv4.check_query_expiry(query, now_s)
         token = request.headers.get("x-amz-security-token")
         if not token:
             return None
@@ -138,7 +140,7 @@ class AwsAuthenticator:
             headers[name] = f"{headers[name]},{value}" if name in headers else value
         pairs = parse_form(http.query) if http.query else []
         query = dict(pairs)
-        now_s = self._clock.wall_s()
+        now_s = sigv4.signer_now_s(headers, query, self._clock.wall_s(), self._offset.offset_s)
         if "authorization" in headers:
             # Unlike S3, these services report an outdated request before they parse its credential.
             sent_s = sigv4.parse_amz_date(headers.get("x-amz-date", ""))

@@ -51,7 +51,7 @@ _find_sqs_action = re.compile(r"&Action=[A-Za-z]{0,32}(?:Queue|Message|Permissio
 _find_version = re.compile(r"&Version=([0-9-]{10})&").search
 _match_name = re.compile(_NAME).match
 _match_rpc_path = re.compile(rf"/service/({_NAME})/operation/").match
-_is_query_path = re.compile(r"/|/(?:queue|(?:queue/[a-z0-9-]{1,32}/)?[0-9]{12})/[A-Za-z0-9_.-]{1,85}/?").fullmatch
+_is_query_path = re.compile(r"/|/(?:queue|(?:queue/[A-Za-z0-9-]{1,32}/)?[0-9]{12})/[A-Za-z0-9_.-]{1,85}/?").fullmatch
 """Matches the root and the paths of queue URLs: LocalStack's two forms, and ElasticMQ's `/queue/NAME`."""
 _is_sns_certificate = re.compile(r"/SimpleNotificationService-[0-9a-f]{32}\.pem").fullmatch
 _match_localstack_host = re.compile(

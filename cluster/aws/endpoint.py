@@ -32,6 +32,7 @@ from cluster.aws.request import AwsRequest
 from cluster.aws.routing_errors import localstack_path, unsigned_sts_request, unsupported_api, wrong_endpoint
 from cluster.membership.config import membership_keys
 from cluster.pipeline.core import UNKNOWN
+from cluster.pipeline.faults.connections import protocol_of_request
 from cluster.service import Process, ServiceConfig
 from net.http import BodyStream, Handler, Headers, HttpError, HttpLimits, Request, Response, text_error_response
 from net.http.body import NO_BODY
@@ -115,8 +116,13 @@ class AwsEndpoint:
             inline=inline,
             has_web_guard=True,
             refusal=partial(_refusal, oversized_head_status),
+            find_protocol=self._find_protocol,
         )
         process.ports.append(self)
+
+    def _find_protocol(self, http: Request) -> str:
+        api = find_api(http.method, http.target, http.headers.get, http.body)
+        return api if api in OWNERS else protocol_of_request(self._api, http)
 
     async def start(self) -> None:
         self._colocated[self._service] = self._serve_colocated

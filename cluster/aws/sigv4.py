@@ -100,6 +100,24 @@ def parse_http_date_s(date: str) -> float:
         raise SignatureError("AccessDenied", _DATE_EXPECTED) from error
 
 
+def signer_now_s(headers: Mapping[str, str], query: Mapping[str, str], now_s: float, offset_s: float) -> float:
+    """Returns the current time on the clock that a request was signed with.
+
+    After `orrery clock advance`, that is the real time `now_s`, or the cluster's time, which is `offset_s` later.
+    """
+    if not offset_s:
+        return now_s
+    time = query.get("X-Amz-Date", "")
+    if "authorization" in headers:
+        time = headers.get("x-amz-date") or headers.get("date") or ""
+    try:
+        sent_s = parse_amz_date(time) or parse_http_date_s(time)
+    except SignatureError:
+        return now_s  # The verification reports the invalid time.
+    is_ahead = sent_s - now_s > SKEW_S_MAX
+    return now_s + offset_s if is_ahead else now_s
+
+
 def check_skew(time: str, sent_s: float, now_s: float) -> None:
     """Raises SignatureError if the request time is too far from the server's clock."""
     if abs(now_s - sent_s) > SKEW_S_MAX:

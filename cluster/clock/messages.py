@@ -11,7 +11,7 @@ CLOCK_PATH = "/faults/clock"
 OFFSET_FIELD = "clock_offset_s"
 """The field of a node's `/info`. It is missing if the offset is 0."""
 ADVANCE_S_MAX = 30.0
-"""The time limit for the work of one advance."""
+"""The longest wait for the work of one advance. The work continues afterwards."""
 DAY_S = 86_400
 OFFSET_S_MAX = 100 * 365 * DAY_S
 """The limit of the total offset. Times in nanoseconds overflow in the year 2262."""
@@ -36,6 +36,13 @@ class ClockReading(msgspec.Struct, frozen=True):
     """Seconds since the Unix epoch."""
     offset_s: float
     """Seconds by which `now` is ahead of the host's clock."""
+
+
+class AdvanceResult(ClockReading, frozen=True):
+    """The response to an `Advance`. The lists are those of `runtime.clock_offset.Unfinished`."""
+
+    pending: list[str] = []
+    capped: list[str] = []
 
 
 def parse_advance_s(duration: float | str) -> float:

@@ -13,6 +13,7 @@ from cluster.clock.messages import (
     OFFSET_S_MAX,
     SEVERAL_PROCESSES,
     Advance,
+    AdvanceResult,
     ClockReading,
     parse_advance_s,
 )
@@ -21,9 +22,9 @@ from cluster.pipeline.permissions import PUBLIC
 from cluster.pipeline.rest import RestDispatcher
 from cluster.pipeline.root_token import RootTokenCheck
 from cluster.users.tokens import FAULTS
-from net.http import HttpError, Response
+from net.http import HttpError, Response, json_response
 from runtime import Clock
-from runtime.clock_offset import ClockOffset
+from runtime.clock_offset import ClockOffset, Unfinished
 from runtime.decode_errors import DECODE_ERRORS
 
 _log = logging.getLogger(__name__)
@@ -54,7 +55,7 @@ class ClockPages:
 
     async def _serve_reading(self, request: HttpRequest) -> Response:
         self._require_token(request.http)
-        return self._reading()
+        return json_response(ClockReading(self._clock.wall_s(), self._offset.offset_s))
 
     async def _serve_advance(self, request: HttpRequest) -> Response:
         self._require_token(request.http)
@@ -64,8 +65,9 @@ class ClockPages:
             raise HttpError(403, "this node does not advance the clock: set [faults] enabled")
         seconds = self._parse(request.http.body)
         # A client that disconnects must not interrupt the advance between two services.
-        await asyncio.shield(self._advance(seconds))
-        return self._reading()
+        unfinished = await asyncio.shield(self._advance(seconds))
+        now_s = self._clock.wall_s()
+        return json_response(AdvanceResult(now_s, self._offset.offset_s, unfinished.pending, unfinished.capped))
 
     def _parse(self, body: bytes) -> float:
         """Returns the seconds of a valid and confirmed request. Raises HttpError."""
@@ -80,19 +82,18 @@ class ClockPages:
             raise HttpError(428, 'this expires data of a persistent cluster for good; add "yes": true to confirm')
         return seconds
 
-    async def _advance(self, seconds: float) -> None:
+    async def _advance(self, seconds: float) -> Unfinished:
         previous_s = self._offset.offset_s
+        work = asyncio.create_task(self._offset.advance(seconds), name="clock advance")
         try:
             async with asyncio.timeout(ADVANCE_S_MAX):
-                await self._offset.advance(seconds)
+                unfinished = await asyncio.shield(work)  # Once the clock has moved, the later stages must run.
         except Exception as error:  # Each service has its own errors, and the client must learn the outcome.
             _log.warning("an advance of the clock failed", exc_info=error)
             cause = str(error) or f"a service has not finished within {ADVANCE_S_MAX:.0f} s"
             if self._offset.offset_s == previous_s:
+                work.cancel()
                 raise HttpError(503, f"the clock was not advanced: {cause}") from error
             raise HttpError(504, f"the clock was advanced, but some data will expire later: {cause}") from error
         _log.info("the clock was advanced", extra={"by_s": seconds, "offset_s": self._offset.offset_s})
-
-    def _reading(self) -> Response:
-        reading = ClockReading(self._clock.wall_s(), self._offset.offset_s)
-        return Response(200, msgspec.json.encode(reading), "application/json")
+        return unfinished

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from cluster.aws.regions import plain_name
 from cluster.delivery.targets import NOTIFICATIONS, HttpTarget, QueueTarget, SnsTarget, Target
 
 if TYPE_CHECKING:
@@ -23,10 +24,11 @@ def may_send(access: "AccessControl", principal: "Principal | None", target: Tar
     if isinstance(target, HttpTarget) or (principal is access.anonymous and not access.is_required):
         return True
     principal = principal or access.anonymous
+    name = plain_name(target.name)
     if isinstance(target, SnsTarget):
-        return access.allows_in_service(NOTIFICATIONS, principal, "write", target.name, "sns", audits=audits)
+        return access.allows_in_service(NOTIFICATIONS, principal, "write", name, "sns", audits=audits)
     kind = "queue" if isinstance(target, QueueTarget) else "topic"
-    return access.allows_in_service(BROKER, principal, "write", target.name, kind, audits=audits)
+    return access.allows_in_service(BROKER, principal, "write", name, kind, audits=audits)
 
 
 def require_send(access: "AccessControl | None", principal: "Principal | None", targets: Iterable[Target]) -> None:

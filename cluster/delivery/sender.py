@@ -7,12 +7,14 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple
+from ipaddress import ip_network
+from typing import TYPE_CHECKING, NamedTuple, Self
 from urllib.parse import urljoin
 
 import grpc
 import grpc.aio
 
+from cluster.aws.regions import plain_name, to_grpc
 from cluster.delivery.targets import (
     ID_HEADER,
     NOTIFICATIONS,
@@ -43,6 +45,7 @@ from runtime.pauses import PauseDetector
 if TYPE_CHECKING:
     from cluster.delivery.sns_client import SnsClient
     from cluster.presence import Presence
+    from cluster.service import Process
 
 TIMEOUT_S_MAX = 900
 REDIRECTS_MAX = 5
@@ -57,8 +60,6 @@ DEDUPLICATION_ID_CHARACTERS_MAX = 128
 _LIMITS = ClientLimits(connections_max=4096, idle_max=64, idle_s_max=4.0, reply_s_max=TIMEOUT_S_MAX)
 """`RequestSlots` limits concurrency. Idle connections are closed before the common server timeout of 5 seconds."""
 _PERMANENT_CODES = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND, grpc.StatusCode.PERMISSION_DENIED)
-_EMPTY_REQUEST_ERROR = "0 messages;"
-"""The start of the error of a release 0.4 broker, which does not know `sqs_messages` and so stores nothing."""
 
 
 class SqsMessage(NamedTuple):
@@ -191,13 +192,15 @@ class TargetSender:
                     if not was_paused():
                         raise
 
-    async def has_sns_topic(self, name: str, timeout_s: float) -> bool:
-        """Returns whether an SNS topic exists. Raises DeliveryFailed if that cannot be determined."""
+    async def has_sns_topic(self, reference: str, timeout_s: float) -> bool:
+        """Returns whether an SNS topic exists, possibly in another region. Raises DeliveryFailed if that is unknown."""
+        name = plain_name(reference)
         if self._presence is None or not is_sns_topic_name(name):
             return False
         async with _attempt(timeout_s):
             if await self._presence.wait_for_service(NOTIFICATIONS, NOTIFICATIONS):
-                return await self._sns_client().has_topic(name)
+                client = self._sns_client()
+                return await client.has_topic(name) or await client.has_topic(reference)
             if await self._presence.is_service_absent(NOTIFICATIONS):
                 return False
             raise DeliveryFailed("the notifications service or the registry is unreachable", retryable=True)
@@ -210,13 +213,23 @@ class TargetSender:
         if not messages:
             return
         async with _attempt(timeout_s):
-            request = pb.SendRequest(queue=queue, sqs_messages=map(_encode_sqs_message, messages))
-            try:
-                await QueuesStub(self._broker_channel()).Send(request)
-            except grpc.aio.AioRpcError as error:
-                if (error.details() or "").startswith(_EMPTY_REQUEST_ERROR):
-                    raise DeliveryFailed("the broker must be upgraded for SNS deliveries", retryable=True) from error
-                raise
+            name, metadata = to_grpc(queue)
+            request = pb.SendRequest(queue=name, sqs_messages=map(_encode_sqs_message, messages))
+            await QueuesStub(self._broker_channel()).Send(request, metadata=metadata)
+
+    @classmethod
+    def for_process(
+        cls,
+        process: "Process",
+        networks_denied: Sequence[str],
+        brokers: EndpointSource | Sequence[str],
+        ca_file: str,
+        presence: "Presence | None" = None,
+    ) -> Self:
+        """Returns a sender that uses the networks of a service's process."""
+        denied = [*map(ip_network, networks_denied)]
+        is_colocated = process.colocation is not None
+        return cls(process.runtime, denied, brokers, process.cluster_net, ca_file, presence, is_colocated=is_colocated)
 
     async def close(self) -> None:
         for client in self._http_clients.values():
@@ -333,7 +346,9 @@ class TargetSender:
             message = pb.OutgoingMessage(
                 body=body, headers=fields, group=target.message_group, deduplication_id=_shorten_id(deduplication_id)
             )
-            await QueuesStub(channel).Send(pb.SendRequest(queue=target.name, messages=[message], sqs_rules=sqs_rules))
+            queue, metadata = to_grpc(target.name)
+            request = pb.SendRequest(queue=queue, messages=[message], sqs_rules=sqs_rules)
+            await QueuesStub(channel).Send(request, metadata=metadata)
             return
         record = pb.ProduceRequest(topic=target.name, key=target.key.encode() or None, value=body, headers=fields)
         call = TopicsStub(channel).Produce(iter([record]))

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 import grpc
 import grpc.aio
 
+from cluster.aws.regions import to_grpc
 from cluster.delivery.targets import SnsTarget
 from cluster.pb.orrery.notifications.v1 import notifications_pb2 as pb
 from cluster.pb.orrery.notifications.v1.notifications_pb2_grpc import NotificationsStub
@@ -30,15 +31,16 @@ class SnsClient:
     async def publish(
         self, target: SnsTarget, message: str, deduplication_id: str, attributes: Sequence[tuple[str, str]]
     ) -> None:
+        topic, metadata = to_grpc(target.name)
         request = pb.PublishRequest(
-            topic=target.name,
+            topic=topic,
             message=message,
             subject=target.subject,
             group=target.message_group,
             deduplication_id=deduplication_id,
             attributes=dict(attributes),
         )
-        await self._stub.Publish(request)
+        await self._stub.Publish(request, metadata=metadata)
 
     async def close(self) -> None:
         await self._channel.close()

@@ -7,7 +7,9 @@ import re
 from typing import TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from cluster.aws.regions import plain_name, split_reference
 from net.http.fetch import prepare_request
 from net.http.url import parse_url
 
@@ -20,6 +22,7 @@ ID_HEADER = "Idempotency-Key"
 SIGNATURE_HEADER = "Orrery-Signature"
 
 _BROKER_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
+_REGION = re.compile(r"[A-Za-z0-9-]{0,40}")
 is_sns_topic_name = re.compile(r"[A-Za-z0-9_-]{1,256}|[A-Za-z0-9_-]{1,251}\.fifo").fullmatch
 
 
@@ -52,15 +55,16 @@ class QueueTarget(Struct, frozen=True, tag="queue", omit_defaults=True):
     """A queue of the broker."""
 
     name: str
+    """A reference, which may include the region. See `cluster.aws.regions`."""
     message_group: str = ""
 
     def validate(self) -> None:
         """Raises ValueError if the name or the message group is invalid."""
-        _check_name("queue", self.name)
+        _check_name("queue", _checked_plain_name(self.name))
         _check_length("message group", self.message_group)
 
     def __repr__(self) -> str:
-        return f"queue {self.name}"
+        return f"queue {plain_name(self.name)}"
 
 
 class TopicTarget(Struct, frozen=True, tag="topic", omit_defaults=True):
@@ -79,15 +83,16 @@ class TopicTarget(Struct, frozen=True, tag="topic", omit_defaults=True):
 
 
 class SnsTarget(Struct, frozen=True, tag="sns", omit_defaults=True):
-    """An SNS topic of the notifications service. Members of release 0.4 cannot decode it."""
+    """An SNS topic of the notifications service."""
 
     name: str
+    """A reference, which may include the region."""
     subject: str = ""
     message_group: str = ""
 
     def validate(self) -> None:
         """Raises ValueError if the name, the subject or the message group is invalid."""
-        if not is_sns_topic_name(self.name):
+        if not is_sns_topic_name(_checked_plain_name(self.name)):
             raise ValueError("an SNS topic name has 1 to 256 letters, digits, hyphens and underscores")
         if len(self.subject) > SUBJECT_CHARACTERS_MAX or not self.subject.isprintable():
             raise ValueError(f"the subject has at most {SUBJECT_CHARACTERS_MAX} printable characters")
@@ -100,10 +105,24 @@ class SnsTarget(Struct, frozen=True, tag="sns", omit_defaults=True):
         return self.name.endswith(".fifo")
 
     def __repr__(self) -> str:
-        return f"SNS topic {self.name}"
+        return f"SNS topic {plain_name(self.name)}"
 
 
 Target: TypeAlias = HttpTarget | QueueTarget | TopicTarget | SnsTarget
+
+
+def without_region(target: Target) -> Target:
+    """Returns a target with a plain name, which a member of release 0.6 can deliver to."""
+    if isinstance(target, QueueTarget | SnsTarget):
+        return replace(target, name=plain_name(target.name))
+    return target
+
+
+def _checked_plain_name(reference: str) -> str:
+    region, name = split_reference(reference)
+    if not _REGION.fullmatch(region):
+        raise ValueError("a region has at most 40 letters, digits and hyphens")
+    return name
 
 
 def _check_name(kind: str, name: str) -> None:

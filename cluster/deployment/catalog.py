@@ -5,7 +5,7 @@ from importlib import import_module, util
 from types import ModuleType
 from typing import TYPE_CHECKING, cast
 
-from cluster.spec import ServiceSpec
+from cluster.spec import ServiceSpec, Trait
 
 if TYPE_CHECKING:
     from cluster.service import Service, ServiceConfig
@@ -27,30 +27,6 @@ NAMES = (
     "postgres",
 )
 
-ALIASES = {
-    "etcd": "kv",
-    "consul": "registry",
-    "kafka": "broker",
-    "sqs": "broker",
-    "s3": "objects",
-    "minio": "objects",
-    "redis": "cache",
-    "valkey": "cache",
-    "otlp": "telemetry",
-    "prometheus": "telemetry",
-    "jaeger": "telemetry",
-    "opensearch": "search",
-    "elasticsearch": "search",
-    "dynamodb": "documents",
-    "iceberg": "tables",
-    "sns": "notifications",
-    "ses": "notifications",
-    "mail": "notifications",
-    "smtp": "notifications",
-    "postgresql": "postgres",
-}
-"""The names of the original systems, which commands and project files accept in place of the services' names."""
-
 _PREFIX = __name__.removesuffix("cluster.deployment.catalog")
 """The import prefix of the project's packages: empty in a checkout, `orrery._layers.` in a wheel."""
 
@@ -63,6 +39,8 @@ def import_project_module(module: str) -> ModuleType:
 SERVICES: dict[str, ServiceSpec] = {
     name: cast("ServiceSpec", import_project_module(f"services.{name}.spec").SPEC) for name in NAMES
 }
+ALIASES = {alias: name for name, spec in SERVICES.items() for alias in spec.aliases}
+"""The service that each name of an original system stands for."""
 SHARED_NAMES = frozenset(name for name, spec in SERVICES.items() if spec.shares_name)
 """The registry names that both Orrery's processes and applications may use."""
 RESERVED_NAMES = frozenset({*SERVICES, "consul"}) - SHARED_NAMES
@@ -87,7 +65,12 @@ def default_services() -> list[str]:
 
 def all_services() -> list[str]:
     """Returns the services that `all` stands for: those that need no other installed program."""
-    return [name for name, spec in SERVICES.items() if not spec.runs_external_server]
+    return [name for name, spec in SERVICES.items() if not spec.external]
+
+
+def protocols_with(trait: Trait) -> set[str]:
+    """Returns the names of the protocols that have a trait."""
+    return {protocol for spec in SERVICES.values() for protocol, traits in spec.traits.items() if trait in traits}
 
 
 def require_installed(spec: ServiceSpec, *, is_alone: bool = False) -> None:
@@ -96,7 +79,7 @@ def require_installed(spec: ServiceSpec, *, is_alone: bool = False) -> None:
 
     `is_alone` says that the service has only one process.
     """
-    if is_alone and spec.runs_external_server:
+    if is_alone and spec.is_self_contained_alone:
         return
     if problem := find_missing_extra(spec.name, spec.extra_modules, installs=True):
         raise ValueError(f"{spec.name} needs {problem}")
@@ -140,7 +123,12 @@ def config_class(spec: ServiceSpec) -> "type[ServiceConfig]":
 
 def services_with_module(part: str) -> list[str]:
     """Returns the services that have the module `part`, such as `operations.traffic`, without importing it."""
-    return [name for name in SERVICES if _module_exists(f"{_PREFIX}services.{name}.{part}")]
+    return [name for name in SERVICES if has_service_module(name, part)]
+
+
+def has_service_module(service: str, part: str) -> bool:
+    """Returns whether a service has the module `part`, without importing it."""
+    return _module_exists(f"{_PREFIX}services.{service}.{part}")
 
 
 def import_service_module(service: str, part: str) -> ModuleType:

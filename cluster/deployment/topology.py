@@ -153,7 +153,7 @@ def build_node_config(node: Node, nodes: Sequence[Node], *, cluster: str, data_d
         address = node.listen_address(name)
         set_option(port.key, [address] if port.takes_list else address)
     set_option(f"{spec.name}.advertise", node.address("client"))
-    if spec.has_members or spec.runs_external_server:
+    if spec.has_members or spec.has_external_replication:
         members = []
         for other in nodes:
             is_initial_member = not other.member_id

@@ -1,7 +1,7 @@
 """The section `[discovery]` of a service's configuration, and the sources that it describes."""
 
 from collections.abc import Callable, Sequence
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta
@@ -66,8 +66,3 @@ def service_source(
     if not addresses:
         return registry
     return CompositeSource(StaticSource(addresses), registry, keeps_fallback=service == KV_SERVICE)
-
-
-def kv_source(section: DiscoverySection, addresses: Sequence[str], **options: Any) -> EndpointSource:
-    """Returns the endpoint source of the kv service. Kept because the manuals of earlier releases use it."""
-    return service_source(section, KV_SERVICE, addresses, **options)

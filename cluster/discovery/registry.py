@@ -32,7 +32,7 @@ _HEALTH = {
     pb.CRITICAL: EndpointHealth.UNHEALTHY,
 }
 FIRST_SET_TIMEOUT_S = 5.0
-"""The seconds after connecting within which a registry process must send a complete endpoint set."""
+"""The seconds within which a registry process must send each part of the first endpoint set."""
 BACKOFF = Backoff(base_delay_s=0.1, delay_s_max=5.0)
 STEADY_S = 10.0
 """Seconds that a watch stream must stay open before the reconnection backoff is reset."""
@@ -208,7 +208,7 @@ class RegistrySource(BackgroundEndpointSource):
     async def _run_watch_stream(self, address: str) -> None:
         """Follows one registry watch stream, and returns when another registry process may have newer data.
 
-        Raises AioRpcError, WatchProtocolError, or TimeoutError if no complete endpoint set arrives in time.
+        Raises AioRpcError, WatchProtocolError, or TimeoutError if the first endpoint set stops arriving.
         """
         channel = create_channel(address, _OPTIONS, net=self._net, random=self._random)
         loop = asyncio.get_running_loop()
@@ -220,6 +220,8 @@ class RegistrySource(BackgroundEndpointSource):
                 async with asyncio.timeout_at(deadline_s):
                     endpoints = await self._read_response(call, view)
                 if endpoints is None:
+                    if not self.is_watch_established:  # A large set has several parts, and would start again elsewhere.
+                        deadline_s = loop.time() + FIRST_SET_TIMEOUT_S
                     continue
                 is_published = self._publish_if_trusted(endpoints, view.index, is_stale=view.is_stale)
                 if is_published and not view.is_stale:

@@ -1,4 +1,4 @@
-"""The request pipeline, which sees the client requests of every protocol. See docs/adding-a-service.md.
+"""The request pipeline, which sees the client requests of every protocol. See docs/service-requests.md.
 
 A protocol declares its operations, describes each request, and renders errors. Interceptors do the rest:
 

@@ -2,11 +2,12 @@
 
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
 
 from cluster.pipeline.caller import Caller
 from cluster.pipeline.counts import OperationCounts
 from cluster.pipeline.faults.rule import DELAY, DROP_REQUEST, ERROR_AFTER, ERROR_KINDS, NETWORK_KINDS, FaultKind
+from cluster.pipeline.log_entry import Role
 from cluster.pipeline.names import clip_resource, format_resource
 from cluster.pipeline.outcomes import DENIED, OK, PARTIAL, REJECTED, Outcome
 from cluster.pipeline.permissions import PUBLIC, Permission, Resource, ResourceFinder
@@ -279,6 +280,8 @@ class FaultSupport:
 
     operations_without_resources: frozenset[str] = frozenset()
     """The names of the operations for which `has_resources` returns False by default."""
+    roles: ClassVar[Mapping[str, Role]] = {}
+    """The role of each operation that has one, by its name."""
 
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:
         """Returns the faults that some requests of an operation can get. A rule for any other fault is rejected."""
@@ -354,6 +357,15 @@ class FaultSupport:
         return None
 
 
+class OpenConnection(NamedTuple):
+    """A client's connection, which an outage of its protocol closes. It is never one of Orrery's own."""
+
+    protocol: str
+    close: Callable[[], object]
+    resources: Sequence[Resource] = ()
+    """The resources of the request in progress, if an outage of one of them should close the connection."""
+
+
 class FaultChooser(Protocol):
     """The part of `FaultInjector` that protocols use."""
 
@@ -364,6 +376,8 @@ class FaultChooser(Protocol):
     def has_forwarded_rules(self) -> bool: ...
 
     def has_rule_for(self, kind: FaultKind) -> bool: ...
+
+    def refuses_connection(self, protocol: str) -> bool: ...
 
     def patterns_of(self, protocol: str) -> "list[RequestPattern]": ...
 
@@ -389,6 +403,8 @@ class Pipeline:
         """Whether an interceptor needs every request, with its resources."""
         self.fault_injector: FaultChooser | None = None
         """The injector, while protocols must ask it for each request's fault. The pipeline is then active."""
+        self.connection_listers: list[Callable[[], Iterable[OpenConnection]]] = []
+        """For each client port, the function that lists its connections when an outage begins."""
         self.activity_observers: list[Callable[[], None]] = []
         """The callbacks through which fast paths learn that `is_active` has changed."""
         self.admission_hooks: tuple[Callable[[ClientRequest, object], None], ...] = ()

@@ -7,7 +7,7 @@ act on its first response. `delay` does not apply a stream or a blocking call af
 import asyncio
 from collections.abc import Awaitable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, NoReturn, cast
+from typing import Any, NamedTuple, cast
 
 import grpc
 import grpc.aio
@@ -15,6 +15,14 @@ from google.protobuf import descriptor_pool
 from google.protobuf.message import Message
 
 from cluster.pipeline.core import ClientRequest, FaultChooser, FaultSupport, Operation
+from cluster.pipeline.faults.effects import (
+    AFTER_EXECUTION,
+    InjectedDrop,
+    InjectedError,
+    execute_late,
+    intercept_request,
+    intercept_response,
+)
 from cluster.pipeline.faults.fault import Fault
 from cluster.pipeline.faults.rule import (
     DELAY,
@@ -38,7 +46,6 @@ from net.http.body import ConnectionDropped
 from net.rpc.grpc.server.context import CallContext, NetworkCall
 from net.rpc.in_process.context import InProcessContext
 
-AFTER_EXECUTION = (DROP_RESPONSE, ERROR_AFTER, DELAY_RESPONSE)
 _MESSAGES = {
     "UNAVAILABLE": "the service is temporarily unavailable",
     "RESOURCE_EXHAUSTED": "the server is overloaded",
@@ -129,18 +136,25 @@ async def execute_with_fault(
         if is_stream_or_blocking:
             describe_opening(request, request.subject, context).finish(RECEIVED)
         fault = await injector.choose(request)
-    if fault is not None and fault.kind in (DROP_REQUEST, ERROR):
-        await _fail(support, fault, context)
-    if fault is not None and fault.kind == DELAY and is_stream_or_blocking:
-        await fault.wait()  # Such a call ends with its client. Without one, it could wait forever.
-        fault = None
-    if method.streams_responses:
-        await _execute_stream(support, request, fault, message, context)
-        return None
-    if fault is None and request.operation.name in support.polls:
-        request.response = await _execute_poll(injector, support, request, message, context)
-    else:
-        request.response = await _execute_unary(support, request, fault, message, context)
+    try:
+        if fault is not None:
+            intercept_request(request, fault)
+            if fault.kind == DELAY and is_stream_or_blocking:
+                await fault.wait()  # Such a call ends with its client. Without one, it could wait forever.
+                fault = None
+        if method.streams_responses:
+            await _execute_stream(request, fault, message, context)
+            return None
+        if fault is None and request.operation.name in support.polls:
+            request.response = await _execute_poll(injector, request, message, context)
+        else:
+            request.response = await _execute_unary(support, request, fault, message, context)
+    except InjectedError as error:
+        await context.abort(*support.status(error.code))
+    except InjectedDrop:
+        if isinstance(context, NetworkCall):
+            await context.drop_connection()
+        await cast(InProcessContext, context).abort_with_error(ConnectionDropped())
     return request.response
 
 
@@ -179,12 +193,12 @@ async def _execute_unary(
         return await _call_servicer(message, context)
     if fault.kind == DELAY:
         size = _request_size(message, context)
-        result = await fault.run_late(partial(_admit_and_call, request, message, context), size)
+        result = await execute_late(request, fault, partial(_call_detached, message, context, None), size, message)
         return await _respond(result, context)
     if fault.kind not in AFTER_EXECUTION:
         return await support.execute(request, fault, context)
     result = await _call_detached(message, context, context.time_remaining())
-    return await _withhold(support, request, fault, result, context)
+    return await _withhold(request, fault, result, context)
 
 
 def _encoded_size(message: object) -> int:
@@ -196,14 +210,7 @@ def _request_size(message: object, context: CallContext) -> int:
     return _DECODED_BYTES_PER_BYTE * (context.request_bytes or _encoded_size(message))
 
 
-async def _admit_and_call(request: GrpcRequest, message: object, context: CallContext) -> _Result:
-    request.admit_again(message)
-    return await _call_detached(message, context, None)
-
-
-async def _execute_poll(
-    injector: FaultChooser, support: GrpcFaultSupport, request: GrpcRequest, message: object, context: CallContext
-) -> object:
+async def _execute_poll(injector: FaultChooser, request: GrpcRequest, message: object, context: CallContext) -> object:
     result = await _call_detached(message, context, context.time_remaining())
     request.response = result.response
     if result.response is None:
@@ -211,35 +218,27 @@ async def _execute_poll(
     fault = await injector.choose(request)
     if fault is None:
         return await _respond(result, context)
-    return await _withhold(support, request, fault, result, context)
+    return await _withhold(request, fault, result, context)
 
 
-async def _withhold(
-    support: GrpcFaultSupport, request: GrpcRequest, fault: Fault, result: _Result, context: CallContext
-) -> object:
+async def _withhold(request: GrpcRequest, fault: Fault, result: _Result, context: CallContext) -> object:
     """Produces one of the faults in `AFTER_EXECUTION`."""
     request.response = result.response
     fault.is_applied = not result.context.has_failed
-    if fault.kind == DELAY_RESPONSE:
-        await fault.withhold(_request_size(request.subject, context) + _encoded_size(result.response))
-        return await _respond(result, context)
     if fault.kind == DROP_RESPONSE:
         code = result.context.code() if result.context.has_failed else grpc.StatusCode.OK
         request.dropped_status = code, result.context.details() or ""
-    return await _fail(support, fault, context)
+    await intercept_response(fault, _request_size(request.subject, context) + _encoded_size(result.response))
+    return await _respond(result, context)
 
 
-async def _execute_stream(
-    support: GrpcFaultSupport, request: GrpcRequest, fault: Fault | None, message: object, context: CallContext
-) -> None:
+async def _execute_stream(request: GrpcRequest, fault: Fault | None, message: object, context: CallContext) -> None:
     async def before_first_response(response: object) -> None:
         nonlocal fault
         request.response = response
         pending, fault = fault, None
-        if pending is not None and pending.kind == DELAY_RESPONSE:
-            await pending.withhold(_request_size(message, context) + _encoded_size(response))
-        elif pending is not None:
-            await _fail(support, pending, context)
+        if pending is not None:
+            await intercept_response(pending, _request_size(message, context) + _encoded_size(response))
 
     try:
         await write_responses(context.method.servicer(message, context), context, before_first_response)
@@ -288,12 +287,3 @@ async def _respond(result: _Result, context: CallContext) -> object:
     if detached.has_failed:
         await context.abort(detached.code(), detached.details() or "")
     return result.response
-
-
-async def _fail(support: GrpcFaultSupport, fault: Fault, context: CallContext) -> NoReturn:
-    """Ends a call with the fault's error, or by closing its connection."""
-    if fault.kind in (ERROR, ERROR_AFTER):
-        await context.abort(*support.status(fault.code))
-    if isinstance(context, NetworkCall):
-        await context.drop_connection()
-    await cast(InProcessContext, context).abort_with_error(ConnectionDropped())

@@ -4,6 +4,7 @@ The entry of an invalid or denied request can lack resources that only its body 
 """
 
 from collections.abc import Iterable
+from enum import StrEnum
 from hashlib import blake2b
 
 import msgspec
@@ -13,6 +14,35 @@ from cluster.pipeline.outcomes import Outcome
 LOG_PATH = "/requests"
 """The page of the admin port that returns the log."""
 RECORD_S_MAX = 86_400.0
+
+
+class Role(StrEnum):
+    """The purpose of an operation in an application, if `orrery explore` treats it specially."""
+
+    OTHER = ""
+    POP = "pop"
+    """The response has the only copy of an element."""
+    MOVE = "move"
+    """Moves an element to another collection, and returns it."""
+    ACKNOWLEDGE = "acknowledge"
+    OVERWRITE = "overwrite"
+    """Replaces a value, as a cache or a status does."""
+    INCREMENT = "increment"
+    DELETE = "delete"
+    """Deletes keys, and returns how many existed."""
+    RENAME = "rename"
+    PROBE = "probe"
+    """Checks that a resource exists, and returns none of its data."""
+    CLAIM = "claim"
+    """Can claim a job, and can appear as a write although it has found none. So can SCRIPT, QUERY, UPDATE, COMMIT."""
+    SCRIPT = "script"
+    READ_ONLY_SCRIPT = "read-only-script"
+    QUERY = "query"
+    """A statement that reads rows, and can call a function that writes."""
+    UPDATE = "update"
+    """A statement that changes a number of rows, which the log lacks."""
+    BEGIN = "begin"
+    COMMIT = "commit"
 
 
 class FaultHints(msgspec.Struct, kw_only=True):
@@ -33,6 +63,7 @@ class FaultHints(msgspec.Struct, kw_only=True):
     """A digest of the SQL statement, script or transaction, which distinguishes requests for the same resources."""
     block_s: float | None = None
     """The timeout of a blocking read such as BLPOP, or 0 if it blocks without one. None for other requests."""
+    role: Role = Role.OTHER
 
 
 def identity_digest(parts: Iterable[bytes]) -> str:

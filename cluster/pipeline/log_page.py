@@ -14,7 +14,7 @@ import msgspec
 from cluster.pipeline.log_entry import RECORD_S_MAX
 from cluster.pipeline.request_log import Detail, RequestLog
 from cluster.pipeline.root_token import RootTokenCheck
-from net.http import HttpError, Request, Response
+from net.http import HttpError, Request, Response, json_response
 
 QUERY_FIELDS_MAX = 8
 
@@ -44,4 +44,4 @@ class RequestLogPage:
         if query.record_s is not None:
             details = cast("frozenset[Detail]", frozenset(filter(None, query.details.split(","))))
             self._log.record_for(query.reader, query.record_s, details)
-        return Response(200, msgspec.json.encode(page), "application/json")
+        return json_response(page)

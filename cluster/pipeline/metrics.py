@@ -1,14 +1,13 @@
 """The request metrics, which have the same names and labels in all protocols.
 
-Requests are counted in plain numbers, which become samples at scrape time. The metrics that a protocol had under its
-own names are aliases, which are computed from the same numbers.
+Requests are counted in plain numbers, which become samples at scrape time. A few documented metrics of single protocols
+are aliases, which are computed from the same numbers.
 """
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import chain
 from typing import TypeAlias
 
 from prometheus_client.metrics_core import CounterMetricFamily, HistogramMetricFamily, Metric
@@ -76,15 +75,12 @@ class MetricAlias(Collector):
     """The bounds of a histogram, which must be among BUCKETS_S. Empty for a counter."""
     includes: Callable[[Operation, Result], bool] = lambda _, result: bool(result.status)
     """Returns whether the metric counts these requests. By default, it counts those with an HTTP response."""
-    other_protocols: Sequence[ClientProtocol] = ()
-    """Further protocols that the metric counts, because they share a port."""
     created_s: float | None = None
     """The Unix time to report as `NAME_created`, for a metric that has this series of prometheus_client."""
 
     def collect(self) -> Iterator[Metric]:
         series = defaultdict[tuple[str, ...], Distribution](lambda: Distribution(self.bounds_s))
-        protocols = (self.protocol, *self.other_protocols)
-        for operation in chain.from_iterable(protocol.operations for protocol in protocols):
+        for operation in self.protocol.operations:
             for key, durations in operation.durations.items():
                 result = Result(*key)
                 if self.includes(operation, result):

@@ -5,6 +5,8 @@ from dataclasses import dataclass, replace
 from operator import attrgetter
 from typing import Any, TypeAlias
 
+from cluster.aws.regions import plain_name
+
 Resource: TypeAlias = str | bytes | tuple[bytes, bytes] | None
 """A name, a range [start, end) whose empty end means no upper bound, or None for all resources of the service."""
 ResourceFinder: TypeAlias = Callable[[Any], Resource | list[Resource]]
@@ -87,6 +89,15 @@ class Permission:
         def find_resource(request: Any) -> Resource:
             value = request[resource] if type(request) is dict else read_attribute(request)
             return value or None
+
+        return replace(self, resource=find_resource, kind=kind)
+
+    def on_regional(self, field: str, kind: str = "") -> "Permission":
+        """Returns this permission for a field that may be `REGION:NAME`. A grant on a name applies in all regions."""
+
+        def find_resource(request: Any) -> Resource:
+            value = request[field] if type(request) is dict else getattr(request, field)
+            return plain_name(value) or None
 
         return replace(self, resource=find_resource, kind=kind)
 

@@ -11,7 +11,7 @@ import msgspec
 from cluster.pipeline.config import RequestsSection
 from cluster.pipeline.core import HEALTH, ClientRequest, Interceptor, Pipeline
 from cluster.pipeline.faults.derived import worthwhile_kinds
-from cluster.pipeline.log_entry import FaultHints, LogEntry, LogPage
+from cluster.pipeline.log_entry import FaultHints, LogEntry, LogPage, Role
 from cluster.pipeline.names import clip_name, format_resource
 from cluster.pipeline.outcomes import DENIED, ERRORS, OK, PARTIAL
 from cluster.pipeline.spans import SpanNames
@@ -168,4 +168,5 @@ def _hints_of(request: ClientRequest) -> FaultHints | msgspec.UnsetType:
         is_in_transaction=support.is_in_transaction(request),
         identity=support.identity(request),
         block_s=support.block_s(request),
+        role=support.roles.get(request.operation.name, Role.OTHER),
     )

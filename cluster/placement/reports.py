@@ -12,7 +12,6 @@ from cluster.replica.member_table import Placement
 
 SERVICE = "orrery.cluster.v1.Placement"
 METHOD = "Report"
-"""Release 0.4 returns UNIMPLEMENTED, and so prevents placement until it has been upgraded."""
 RESPONSE_TIMEOUT_S = 2.0
 
 

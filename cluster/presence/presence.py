@@ -20,8 +20,10 @@ from cluster.presence.config import RegistrationSection
 from cluster.presence.identity import ProcessIdentity, is_orrery_process
 from cluster.telemetry import Check
 from cluster.telemetry.samples import COUNTER, GAUGE, Sample, ScrapeTimeCollector
+from cluster.version import INCOMPATIBLE_VERSIONS, describe_incompatible_node
 from net.http.address import check_address
 from runtime import Clock, Net, Randomness
+from runtime.process import FatalError
 from runtime.tasks import TaskScope
 
 REGISTRY = "registry"
@@ -226,6 +228,7 @@ class Presence:
             if self._registration is not None:
                 self._registering = spawn_job(scope, "registration", self._registration.run)
             if self._membership is not None:
+                scope.spawn(_reject_old_members(self._membership), name="version check")
                 raise await self._membership.wait_name_taken()
 
     def update_readiness(self, checks: Sequence[Check]) -> None:
@@ -258,6 +261,21 @@ class Presence:
             await self._registration.close()
         if self._membership is not None:
             await self._membership.stop()
+
+
+async def _reject_old_members(membership: Membership) -> None:
+    """Raises FatalError if the cluster that this process joins has a node of an incompatible version.
+
+    A node that joins later is not checked, because one forgotten container would then stop the whole cluster.
+    """
+    async with membership.watch() as changes:
+        async for _ in changes:
+            if membership.has_joined:
+                break
+    for view in membership.members():
+        is_orrery_node = "admin" in view.metadata.endpoints and "node" in view.metadata.labels
+        if is_orrery_node and view.metadata.labels.get("version") in INCOMPATIBLE_VERSIONS:
+            raise FatalError(describe_incompatible_node(view.name))
 
 
 def _to_condition(checks: Sequence[Check]) -> InstanceCondition:

@@ -111,6 +111,3 @@ class FixedShards(ShardSet[RecordStateT], LocalReplicatedState[RecordStateT]):
                     await asyncio.sleep(RETRY_INTERVAL_S)
         except ReplicaError as error:
             raise self.refused.unavailable(error) from error
-
-    change = propose  # The name in earlier releases.
-    ask = query  # The name in earlier releases.

@@ -116,6 +116,3 @@ class RemoteStateClient(Generic[StateT]):
                         continue
                 raise self.refused(code, message, **details)
             return cast("ResultT", result_decoder(type(operation)).decode(answer.result))
-
-    change = propose  # The name in earlier releases.
-    ask = query  # The name in earlier releases.

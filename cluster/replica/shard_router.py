@@ -77,7 +77,7 @@ class ShardReply(Struct, omit_defaults=True):
     leader: int = 0
     """The shard's leader. It is 0 if the member cannot serve the shard, and the call had no effect."""
     accepts_batches: bool = False
-    """Whether the member serves BATCH_METHOD, which release 0.5 does not. Only the reply to a probe states it."""
+    """True in the reply to a probe. Release 0.6 sends no batches to a member that omits it."""
 
     def value(self, decoder: Decoder[Any], refused: type[CommandRefused]) -> Any:
         """Returns the result. Raises `refused` or ReplicaError."""
@@ -133,7 +133,6 @@ class ShardRouter:
         self._pending: defaultdict[int, dict[asyncio.Timeout, None]] = defaultdict(dict)
         """The calls in flight to each member, in a deterministic order."""
         self._has_pending = asyncio.Event()
-        self._accepts_batches: dict[int, bool] = {}
         self._outbox: defaultdict[int, list[_QueuedCall]] = defaultdict(list)
         """The commands of this iteration of the event loop, by member."""
         self._senders: set[asyncio.Task[None]] = set()
@@ -238,7 +237,7 @@ class ShardRouter:
     async def try_member(self, member: int, call: ShardCall) -> ShardReply | None:
         """Returns the member's reply, or None if another member may be tried. Raises RemoteUnreachable."""
         try:
-            if call.action == "propose" and self._accepts_batches.get(member):
+            if call.action == "propose":
                 reply = await self._enqueue(member, call)
             else:
                 reply = await self.call_member(member, partial(self._send, member, call))
@@ -295,7 +294,7 @@ class ShardRouter:
             _complete(batch[0], await self._send(member, batch[0].call))
             return
         channel = self._channel(member)
-        if channel is None or not self._accepts_batches[member]:  # The probe before this call can find release 0.5.
+        if channel is None:
             return
         rpc = channel.unary_stream(f"/{SERVICE}/{BATCH_METHOD}", encode, _decode_replies)
         async for replies in rpc([queued.call for queued in batch], timeout=CALL_TIMEOUT_S):
@@ -320,15 +319,13 @@ class ShardRouter:
     def _on_failure(self, member: int) -> None:
         self._responded_s[member] = -inf
         self._failed_s[member] = self._loop.time()
-        self._accepts_batches[member] = False  # It may restart with another release.
 
     async def _probe(self, member: int) -> bool:
         try:
-            reply = await self._send(member, ShardCall(0, "probe"), PROBE_TIMEOUT_S)
+            await self._send(member, ShardCall(0, "probe"), PROBE_TIMEOUT_S)
         except grpc.aio.AioRpcError:
             self._on_failure(member)
             return False
-        self._accepts_batches[member] = reply.accepts_batches
         return True
 
     async def run(self) -> None:

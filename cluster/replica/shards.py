@@ -9,7 +9,6 @@ from typing import Any, Generic, NamedTuple, TypeAlias, cast
 
 from cluster.jobs import run_job
 from cluster.raft.driver.startup import GroupOrigin
-from cluster.replica.commands import Command, Query, ResultT
 from cluster.replica.engine_directory import EngineDirectory
 from cluster.replica.host import ReplicaHost
 from cluster.replica.interface import DurableState
@@ -315,12 +314,6 @@ class ShardSet(Generic[RecordStateT]):
             return shard.run_while_leader(partial(work, shard), job, f"group {shard.group}")
 
         await self.run_on_shards(run_while_leader)
-
-    async def propose_to(self, shard: Shard[RecordStateT], command: Command[RecordStateT, ResultT]) -> ResultT:
-        return await shard.propose(command)  # The form in earlier releases.
-
-    async def query_shard(self, shard: Shard[RecordStateT], query: Query[RecordStateT, ResultT]) -> ResultT:
-        return await shard.query(query)  # The form in earlier releases.
 
     async def release_idle_memory(self, log_bytes_max: int | None = None) -> None:
         """Frees the memtables and the log entries that a burst of writes has left. Call it when the node is idle."""

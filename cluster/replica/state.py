@@ -103,9 +103,6 @@ class LocalReplicatedState(Generic[StateT]):
         except ReplicaError as error:
             raise self.refused.unavailable(error) from error
 
-    change = propose  # The name in earlier releases.
-    ask = query  # The name in earlier releases.
-
 
 def local_state(state: StructT) -> LocalReplicatedState[StructT]:
     """Returns an unreplicated state for tests: the real state machine without a log."""

@@ -1,7 +1,7 @@
 """The settings common to all processes. A service's configuration adds its own sections."""
 
 from collections.abc import Mapping
-from typing import Annotated
+from typing import Annotated, ClassVar
 
 import msgspec
 from msgspec import Meta
@@ -14,6 +14,7 @@ from cluster.presence.config import RegistrationSection
 from cluster.service.dev_config import DevSection
 from cluster.service.free_space import DiskSection
 from cluster.service.members import ClusterIdentity, build_identity, parse_members
+from cluster.spec import ServiceSpec
 from cluster.telemetry.config import AdminSection, LogSection
 from cluster.users.config import UsersSection
 from net.rpc.response_budget import BYTES_MAX
@@ -26,6 +27,8 @@ _SHARED_PORT = Meta(pattern=r"^[0-9]{1,5}=([0-9.]{7,15}:|\[[0-9a-f:]{2,39}\]:)?[
 
 class ServiceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The sections that all services have. Each service supplies its own defaults for `node` and `admin`."""
+
+    spec: ClassVar[ServiceSpec]
 
     node: Annotated[str, Meta(min_length=1)]
     """This process's name, unique in the cluster."""
@@ -84,14 +87,33 @@ class ServiceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     @property
     def endpoints(self) -> Mapping[str, str]:
         """The client addresses by protocol, as `host:port` or a URL. The first is the service's main endpoint."""
-        raise NotImplementedError
+        endpoints: dict[str, str] = {}
+        for name, port in self.spec.ports.items():
+            if name != "admin" and not port.is_inner:
+                endpoints |= self.endpoints_of(name)
+        return endpoints
+
+    def endpoints_of(self, port: str) -> dict[str, str]:
+        """Returns the `endpoints` that one of the spec's ports serves."""
+        prefixes = self.spec.endpoints if port == "client" else {port: self.spec.ports[port].scheme}
+        address = self.advertised_address(port)
+        return {name: prefix.replace("http://", self.http_scheme) + address for name, prefix in prefixes.items()}
+
+    def advertised_address(self, port: str) -> str:
+        """Returns the `host:port` at which clients reach one of the spec's ports."""
+        section = getattr(self, self.spec.name)
+        client_address: str = section.advertise or section.listen
+        if port == "client":
+            return client_address
+        _, _, setting = self.spec.ports[port].key.partition(".")
+        host, _, _ = client_address.rpartition(":")
+        _, _, number = getattr(section, setting).rpartition(":")
+        return f"{host}:{number}"
 
     @property
     def peer_address(self) -> str:
         """The `host:port` at which other members reach this process; empty for a service without members."""
         return ""
-
-    http = http_scheme  # The name in earlier releases.
 
 
 class ReplicationSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -7,6 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from cluster.service.web_guard import WebGuard
+from runtime.config import Retired
 
 ORIGIN_PATTERN = r"[a-z][a-z0-9+.-]*://(\*\.)?[a-z0-9_.:\[\]-]+((?<=:)\*)?"
 _Origin = Annotated[str, Meta(pattern=rf"^(\*|null|{ORIGIN_PATTERN})\Z", max_length=300)]
@@ -27,8 +28,6 @@ class DevSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether SNS's Publish and S3's writes wait up to 5 seconds until their messages are in the queues."""
     consistent_reads: bool = True
     """Whether all DynamoDB reads, including those of global indexes, see all acknowledged writes."""
-    delayed_retention: bool = True
-    """Whether a topic's retention.ms of five minutes or more is applied only every five minutes, as in Kafka."""
     request_log: bool = True
     """Whether the request log is always on and includes error messages, regardless of [requests]."""
     allowed_origins: tuple[_Origin, ...] = ()
@@ -40,6 +39,8 @@ class DevSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     init_marker: str = ""
     """A file that exists while the cluster's resources are being created, which /_localstack/init reports. `orrery up`
     sets it."""
+
+    delayed_retention: Retired = None
 
     def web_guard(self, further_origins: Sequence[str] = ()) -> WebGuard | None:
         """Returns the guard of an HTTP port that also allows `further_origins`, or None outside development mode."""
@@ -55,6 +56,5 @@ STRICT = DevSection(
     immediate_purge=False,
     immediate_delivery=False,
     consistent_reads=False,
-    delayed_retention=False,
     request_log=False,
 )

@@ -21,7 +21,7 @@ from storage.atomic_file import replace_file
 FILE = "fixed-settings.json"
 POLL_S = 0.2
 UNCONFIRMED_POLL_S = 2.0
-"""The interval while members reply without confirming the values, as those of release 0.4 do."""
+"""The interval while members reply without confirming the values."""
 _RECORDED = "recorded:{}"
 """The word with which a member states that it has recorded a setting."""
 

@@ -34,7 +34,7 @@ class DiskSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     kept_free_bytes: Annotated[int, Meta(ge=0)] = 1 << 30
     """Free space to reserve on the disk of the data directory. Below it the disk counts as full, and writes succeed
-    only if a majority of the members has free space, except in the cache and PostgreSQL. With too small a reserve,
+    only if a majority of the members has free space, except in PostgreSQL. With too small a reserve,
     deleted data cannot be reclaimed.
     """
     kept_free_share: Annotated[float, Meta(ge=0, lt=1)] = 0.1
@@ -50,7 +50,7 @@ class FreeSpaceMonitor(Collector):
     def __init__(self, disk: WaitForSpaceDisk, section: DiskSection, registry: CollectorRegistry) -> None:
         self._disk = disk
         self._section = section
-        self._free_bytes = self._total_bytes = self._reserved_bytes = 0
+        self._free_bytes = self._total_bytes = self.reserved_bytes = 0
         self.reject_reason = ""
         """The error message for rejecting writes to this disk; empty while it is not full."""
         self.on_change: Callable[[], None] = lambda: None
@@ -63,11 +63,11 @@ class FreeSpaceMonitor(Collector):
         """Checks the disk. Returns the maximum number of seconds until the next check."""
         self._free_bytes = await self._disk.free_bytes(".")
         self._total_bytes = await self._disk.total_bytes(".")
-        self._reserved_bytes = self._section.reserved_bytes(self._total_bytes)
+        self.reserved_bytes = self._section.reserved_bytes(self._total_bytes)
         was_full = bool(self.reject_reason)
-        spare_bytes = self._free_bytes - self._reserved_bytes
+        spare_bytes = self._free_bytes - self.reserved_bytes
         if was_full:
-            spare_bytes -= self._reserved_bytes // HYSTERESIS_DIVISOR
+            spare_bytes -= self.reserved_bytes // HYSTERESIS_DIVISOR
         if self.is_exhausted:  # A quota may also apply.
             spare_bytes = min(spare_bytes, -1)
         is_full = spare_bytes < 0
@@ -88,7 +88,7 @@ class FreeSpaceMonitor(Collector):
 
     def has_space_for(self, size: int, *, reserve_share: float = 0.0) -> bool:
         """Returns whether `size` bytes fit in the unreserved space plus a share of the reserve, at the last check."""
-        return self._free_bytes - self._reserved_bytes * (1 - reserve_share) >= size
+        return self._free_bytes - self.reserved_bytes * (1 - reserve_share) >= size
 
     async def run(self) -> None:
         """Polls the free disk space. Never returns."""
@@ -101,14 +101,14 @@ class FreeSpaceMonitor(Collector):
         for name, text, value in (
             ("free", "Bytes that can still be written to the disk under the data directory.", self._free_bytes),
             ("total", "Size of the disk under the data directory, in bytes.", self._total_bytes),
-            ("kept_free", "Reserved bytes. The disk counts as full when less is free.", self._reserved_bytes),
+            ("kept_free", "Reserved bytes. The disk counts as full when less is free.", self.reserved_bytes),
         ):
             yield GaugeMetricFamily(f"orrery_disk_{name}_bytes", text, value)
 
     def _full_message(self) -> str:
         free = _format_mib(self._free_bytes)
         total = _format_mib(self._total_bytes)
-        reserved = _format_mib(self._reserved_bytes)
+        reserved = _format_mib(self.reserved_bytes)
         return f"the disk is full: {free} of {total} are free, and {reserved} are kept for deletions"
 
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 SERVICE = "orrery.cluster.v1.FullDisks"
 METHOD = "Tell"
-"""The RPC that reports disk status. Older releases return UNIMPLEMENTED and count as having free space."""
+"""The RPC that reports disk status."""
 POLL_INTERVAL_S = 1.0
 RESPONSE_TIMEOUT_S = 1.0
 FULL_REPORT_TTL_S = 10.0
@@ -79,6 +79,8 @@ class FullDiskTracker:
         """The IDs of the members with full disks, possibly including this one. The set is updated in place."""
         self.reject_reason = ""
         """The error message for rejecting writes that grow the state; empty while writes are accepted."""
+        self.on_change: Callable[[str], None] = lambda reason: None
+        """A callback that receives each new `reject_reason`."""
         self._identity = identity
         self._space = space
         self._groups = groups
@@ -157,6 +159,7 @@ class FullDiskTracker:
         self._update_write_availability()
 
     def _update_write_availability(self) -> None:
+        previous_reason = self.reject_reason
         local_reason = self._space.reject_reason
         statuses = [report.status for report in self._reports.values()]
         self.members.clear()
@@ -168,6 +171,8 @@ class FullDiskTracker:
         else:
             needed = ", ".join(self._identity.names[status.member] for status in statuses if status.is_needed)
             self.reject_reason = f"no majority has free space: the disks of {needed} are full" if needed else ""
+        if self.reject_reason != previous_reason:
+            self.on_change(self.reject_reason)
 
     async def _send_status(self, member: Member) -> None:
         """Sends the local disk status to a member, and records that member's status."""
@@ -185,12 +190,10 @@ class FullDiskTracker:
         try:
             is_full = await send(status, timeout=RESPONSE_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                _log.debug(
-                    "failed to report the full disk to a member", extra={"member": member.name, "reason": str(error)}
-                )
-                return
-            is_full = False
+            _log.debug(
+                "failed to report the full disk to a member", extra={"member": member.name, "reason": str(error)}
+            )
+            return
         self._free_until_s[member.id] = 0.0 if is_full else asyncio.get_running_loop().time() + FREE_REPORT_TTL_S
 
     async def _on_status(self, status: DiskStatus, context: "Context") -> bool:

@@ -30,7 +30,7 @@ RESPONSE_TIMEOUT_S = 2.0
 ACK_POLLS_MAX = 20
 SERVICE = "orrery.cluster.v1.Members"
 METHOD = "Exchange"
-"""The gRPC service and method that exchange member lists. Old releases return UNIMPLEMENTED."""
+"""The gRPC service and method that exchange member lists."""
 
 _log = logging.getLogger(__name__)
 

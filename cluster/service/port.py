@@ -1,10 +1,12 @@
 """The listening ports of a process."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
+from cluster.pipeline.core import OpenConnection
+from cluster.pipeline.faults.connections import ProtocolFinder, list_grpc_connections, list_http_connections
 from cluster.pipeline.grpc_calls import GrpcInterceptor
 from cluster.service.json_api import http_limits_for_json, json_error_response, json_handler, services_with_json_paths
 from cluster.service.web_guard import WebGuard
@@ -121,6 +123,11 @@ class GrpcPort:
     async def report_shutdown(self) -> None:
         if self._health is not None:
             await self._health.enter_shutdown()
+
+    def list_connections(self, find_protocol: ProtocolFinder) -> Iterator[OpenConnection]:
+        """Yields the connections that an outage can close."""
+        yield from list_grpc_connections(self.server)
+        yield from list_http_connections(self._http or (), find_protocol)
 
     def drain_connections(self, reason: str) -> None:
         if self._http is not None:

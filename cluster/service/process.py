@@ -10,6 +10,7 @@ from cluster.membership.config import membership_keys
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.pipeline import Pipeline
 from cluster.pipeline.config import RequestsSection
+from cluster.pipeline.faults.connections import ProtocolFinder, list_http_connections, protocol_of_request
 from cluster.pipeline.faults.pages import FaultPages
 from cluster.pipeline.grpc_calls import GrpcInterceptor, name_grpc_method
 from cluster.pipeline.http_api import HttpApi, report_unknown_request
@@ -27,7 +28,7 @@ from cluster.telemetry import Check, StartProgress, process_registry
 from cluster.telemetry.span_exporter import SpanExporter
 from cluster.telemetry.traffic import TrafficCountingNet
 from net.bearer import as_internal, with_token
-from net.http import Handler, HttpLimits, HttpServer
+from net.http import Handler, HttpLimits, HttpServer, Request
 from net.http.connection import RejectionObserver
 from net.http.inline import InlineHandler
 from net.http.message import HttpError, Response, text_error_response
@@ -206,10 +207,12 @@ class Process:
         inline: bool = False,
         has_web_guard: bool = False,
         refusal: Callable[[HttpError], Response] = text_error_response,
+        find_protocol: ProtocolFinder | None = None,
     ) -> HttpServer:
         """Adds a port for a REST or AWS API. `handler` is a wrapper of `api` that the server calls instead.
 
         In development mode, the port rejects foreign web pages, unless `has_web_guard` says that `handler` does so.
+        A port that also serves other APIs needs `find_protocol`.
         """
         handler = handler or api
         guard = None if has_web_guard else self.dev.web_guard()
@@ -229,6 +232,8 @@ class Process:
             tracer=self.tracer,
             on_rejection=api.report_rejection,
         )
+        find_protocol = find_protocol or partial(protocol_of_request, api)
+        self.pipeline.connection_listers.append(partial(list_http_connections, port.connections, find_protocol))
         self.ports.append(port)
         return port
 
@@ -266,6 +271,13 @@ class Process:
             if checks_host and guard is None:
                 handler = with_local_host_check(dispatcher, address)
             http = handler, limits
+        json_path = f"/v1/{self._name}/"
+
+        def find_protocol(request: Request) -> str:
+            if request.target.startswith(json_path):
+                return "grpc"
+            return "" if rest is None else protocol_of_request(rest[0], request)
+
         net = self.net
         if options.prefers_http2 and self.tls is not None:
             net = TlsNet(self.runtime.net, self.tls, certificates_required=self.certificates_required, first="h2")
@@ -277,13 +289,14 @@ class Process:
             address,
             apis,
             options=options,
-            json_path=f"/v1/{self._name}/",
+            json_path=json_path,
             http=http,
             allowed_origins=allowed_origins,
             guard=guard,
             tracer=self.tracer,
             on_rejection=on_rejection,
         )
+        self.pipeline.connection_listers.append(partial(port.list_connections, find_protocol))
         self.ports.append(port)
         return port
 

@@ -11,7 +11,7 @@ All internal traffic uses `internal_port`, which accepts only processes that hav
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -84,6 +84,10 @@ class ReplicatedService(Service[ConfigT]):
     """Whether the first group's log holds the member table. A service that stores its members elsewhere needs its own
     `MemberReconciler`.
     """
+    features: Sequence[str] = ()
+    """The features that the previous release lacks. `feature_gate` returns whether all members support one."""
+    established_features: Sequence[str] = ()
+    """The features that are only reported, because the previous release disables those that a member does not list."""
     host: ReplicaHost
     """The replica host, which owns the Raft log and its groups. It is available after `open`."""
     table_view: TableView
@@ -109,7 +113,6 @@ class ReplicatedService(Service[ConfigT]):
         """The on-disk state machines that a subclass has opened. They are persisted and closed at shutdown."""
         self.replica_nodes: dict[int, Collection[str]] = {}
         """The nodes that hold a replica of each Raft group, by group ID. Groups on all members are omitted."""
-        self._feature_gates: list[FeatureGate] = []
         self._channels: dict[str, grpc.aio.Channel] = {}
         self.internal_port = process.internal_port(settings.peer_listen or self.identity.member.peer_address)
         self.transport = StreamTransport(
@@ -129,6 +132,9 @@ class ReplicatedService(Service[ConfigT]):
         )
         """The clock that decides when data has exceeded its retention period and may be deleted."""
         self.retention_clock.register_rpc(self.internal_port.server)
+        features = Features(f"orrery.{self.name}.v1.Features", "List", (*self.established_features, *self.features))
+        features.register_rpc(self.internal_port.server)
+        self.feature_gate = FeatureGate(features, lambda: [self.channel(member.id) for member in self.identity.others])
         self.free_space = FreeSpaceMonitor(process.waiting_disk, config.disk, process.metrics)
         self.full_disks = FullDiskTracker(
             self.identity,
@@ -172,6 +178,7 @@ class ReplicatedService(Service[ConfigT]):
                 log_bytes_max=self.log_bytes_max,
                 busy_s_max=self.busy_s_max,
                 counts_unsynced=self.counts_unsynced,
+                snapshot_reserve_bytes=self.free_space.reserved_bytes // 4,
                 has_added_members=bool(settings.added_members),
                 heartbeat_ticks=min(HEARTBEAT_TICKS_MAX, election_ticks // 3),
                 snapshot_log_bytes=settings.snapshot_log_bytes,
@@ -294,8 +301,8 @@ class ReplicatedService(Service[ConfigT]):
         if self.process.generation.current() is None:
             scope.spawn(self._generation.run(self.host.raft), name="generation")
         spawn_job(scope, "clock comparison", self.retention_clock.run)
-        for gate in self._feature_gates:
-            spawn_job(scope, "feature detection", gate.run)
+        if self.features:
+            spawn_job(scope, "feature detection", self.feature_gate.run)
         scope.spawn(self.free_space.run(), name="free space")
         scope.spawn(self.full_disks.run(), name="full disks")
         scope.spawn(self._reclaim_space_loop(), name="reclaim space")
@@ -462,12 +469,6 @@ class ReplicatedService(Service[ConfigT]):
             if applied == end:
                 return
             await asyncio.sleep(REPLAY_INTERVAL_S)
-
-    def create_feature_gate(self, features: Features) -> FeatureGate:
-        """Returns a gate for the other members' features. It must be called before `start_tasks`."""
-        gate = FeatureGate(features, lambda: [self.channel(member.id) for member in self.identity.others])
-        self._feature_gates.append(gate)
-        return gate
 
     def channel(self, member_id: int) -> grpc.aio.Channel | None:
         """Returns a channel to a member's internal port, for RPCs outside the log, or None for an unknown ID."""

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from net.http import Request, Response
+from net.http import Request, Response, json_response
 
 SETTINGS_PATH = "/settings"
 FILES_PATH = "/settings/files"
@@ -23,17 +23,22 @@ def changed_settings(config: msgspec.Struct) -> dict[str, object]:
 
 async def serve_settings(config: msgspec.Struct, request: Request) -> Response:
     """Responds with `changed_settings` as a JSON object."""
-    return Response(200, msgspec.json.encode(changed_settings(config)), content_type="application/json")
+    return json_response(changed_settings(config))
 
 
 async def serve_file_settings(config: msgspec.Struct, request: Request) -> Response:
-    """Responds with the keys of the settings that name an existing file, which a backup must include."""
+    """Responds with the keys of the settings that name an existing file, which a backup must include.
+
+    The key of a service's `password` is listed too, if it has one.
+    """
     names = [
         key
         for key, value in changed_settings(config).items()
         if key.endswith(_FILE_SUFFIX) and os.path.exists(str(value))  # noqa: PTH110 - outside the data directory
     ]
-    return Response(200, msgspec.json.encode(names), content_type="application/json")
+    sections = msgspec.structs.asdict(config)
+    names += [f"{name}.password" for name, section in sections.items() if getattr(section, "password", "")]
+    return json_response(names)
 
 
 def _non_default_values(config: msgspec.Struct, defaults: msgspec.Struct, prefix: str) -> Iterator[tuple[str, object]]:

@@ -10,7 +10,6 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-import msgspec
 from prometheus_client import CollectorRegistry
 
 from cluster.pipeline.permissions import ADMIN, PUBLIC, Permission
@@ -18,7 +17,7 @@ from cluster.telemetry.metrics import LoopLagMonitor
 from cluster.telemetry.metrics_page import MetricsPage
 from cluster.telemetry.report import Check, Info
 from cluster.version import VERSION
-from net.http import Handler, HttpLimits, HttpServer, Request, Response
+from net.http import Handler, HttpLimits, HttpServer, Request, Response, json_response
 from net.http.server import with_local_host_check
 from runtime import Clock, Net
 
@@ -26,7 +25,6 @@ if TYPE_CHECKING:
     from cluster.pipeline.rest import RestDispatcher
 
 LIMITS = HttpLimits(body_bytes_max=64 * 1024, receive_s_max=10.0, idle_s_max=300.0, connections_max=64)
-_JSON = "application/json"
 
 
 class AdminServer:
@@ -89,7 +87,7 @@ class AdminServer:
         status = 200 if all(check.ok for check in checks) else 503
         if _wants_json(request):
             document = {"ready": status == 200, "checks": checks}
-            return Response(status, msgspec.json.encode(document), content_type=_JSON)
+            return json_response(document, status)
         lines = [f"[{'+' if check.ok else '-'}] {check.name}: {check.detail or 'ok'}\n" for check in checks]
         lines.append("ready\n" if status == 200 else "not ready\n")
         return Response(status, "".join(lines).encode())
@@ -110,7 +108,7 @@ class AdminServer:
             "notices": list(info.notices),
             **info.parts,
         }
-        return Response(200, msgspec.json.encode(document), content_type=_JSON)
+        return json_response(document)
 
 
 def _wants_json(request: Request) -> bool:

@@ -314,7 +314,7 @@ class AccessControl:
         """Returns the owner of a client certificate that TLS has verified, or None."""
         if common_name == ROOT_CERTIFICATE:
             return self.root
-        if is_gateway_certificate(common_name) or self.directory is None:
+        if find_certificate_problem(common_name) or self.directory is None:
             return None
         user = self.directory.certificates.get(common_name)
         if user is None or not self.find_user(user.name):
@@ -355,9 +355,10 @@ class AccessControl:
         return access_key.secret, self.principal(user)
 
 
-def is_gateway_certificate(common_name: str) -> bool:
-    """Returns whether a gateway node presents this name. It does so for anonymous clients, so it identifies no user."""
-    return common_name.startswith("gateway-") and common_name.removeprefix("gateway-").isdecimal()
+def find_certificate_problem(common_name: str) -> str | None:
+    """Returns why a name identifies no user, or None. A gateway node presents its own name for anonymous clients."""
+    service, _, number = common_name.partition("-")
+    return "a gateway presents it" if service == "gateway" and number.isdecimal() else None
 
 
 def _digest(token: str) -> bytes:

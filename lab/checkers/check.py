@@ -193,7 +193,3 @@ def _summarize_failures(failed_parts: int, total_parts: int, *, contradictions: 
         counted = "a contradiction" if contradictions == 1 else f"{contradictions} contradictions"
         clauses.append(f"{counted} between the store's revisions")
     return "; ".join(clauses)
-
-
-judge = check_history  # The name in earlier releases.
-judge_all = check_all_models  # The name in earlier releases.

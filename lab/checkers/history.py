@@ -289,8 +289,6 @@ class HistoryRecorder:
         self._append(msgspec.json.encode(line) + b"\n")
         self._index += 1
 
-    nemesis = record_fault  # The name in earlier releases.
-
 
 @contextmanager
 def open_recorder(path: Path, now_ns: Callable[[], int]) -> Iterator[HistoryRecorder]:
@@ -300,7 +298,3 @@ def open_recorder(path: Path, now_ns: Callable[[], int]) -> Iterator[HistoryReco
     """
     with path.open("xb", buffering=0) as file:
         yield HistoryRecorder(file.write, now_ns)
-
-
-Recorder = HistoryRecorder  # The name in earlier releases.
-recording = open_recorder  # The name in earlier releases.

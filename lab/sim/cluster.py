@@ -21,6 +21,7 @@ from cluster.raft.core.errors import RaftInvariantViolation
 from cluster.raft.driver.errors import ReplicaCorrupted
 from cluster.service import ServiceConfig, serve
 from lab.sim.faults.schedule import heal_all
+from lab.sim.scenario_config import InvariantViolation
 from net.rpc.factories import create_channel
 from runtime import Runtime, SyncFailed
 from runtime.process import StopSignal
@@ -82,6 +83,11 @@ class SimCluster:
     async def leader(self) -> SimHost | None:
         """Returns the leader's host, or None if there is no leader. The base implementation always returns None."""
         return None
+
+    def verify_invariants(self) -> None:
+        """Raises InvariantViolation if a process has ended because one of its invariants failed."""
+        if self.broken:
+            raise InvariantViolation("invariants", "; ".join(self.broken))
 
     def on_open(self, service: Any) -> None:
         """Lets a subclass instrument a service before its tasks start. Does nothing by default."""

@@ -83,6 +83,3 @@ class MutationTest:
     scenario: str
     seed: int
     """A seed that detects the missing safeguard with this version of the code."""
-
-
-Setting = ScenarioConfig  # The name in earlier releases.

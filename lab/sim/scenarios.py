@@ -33,6 +33,3 @@ def load_scenario(name: str) -> "ScenarioConfig":
 def load_mutation_tests() -> "tuple[MutationTest, ...]":
     """Returns the mutation tests of all services: a scenario and seed that detect each missing safeguard."""
     return tuple(proof for service in SERVICES for proof in import_service_module(service, "simulation.proofs").PROOFS)
-
-
-proofs = load_mutation_tests  # The name in earlier releases.

@@ -5,7 +5,16 @@
 from net.http.body import BodyStream, IncompleteBody
 from net.http.client import ClientLimits, HttpClient
 from net.http.client_connection import BadResponse
-from net.http.message import Handler, Headers, HttpError, HttpLimits, Request, Response, text_error_response
+from net.http.message import (
+    Handler,
+    Headers,
+    HttpError,
+    HttpLimits,
+    Request,
+    Response,
+    json_response,
+    text_error_response,
+)
 from net.http.origins import with_origin_check
 from net.http.path_templates import PathTemplates
 from net.http.server import HttpConnections, HttpServer
@@ -27,6 +36,7 @@ __all__ = [
     "Request",
     "Response",
     "Url",
+    "json_response",
     "parse_url",
     "text_error_response",
     "with_origin_check",

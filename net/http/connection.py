@@ -156,7 +156,7 @@ class HttpConnection(HttpProtocol):
         assert self._transport is not None
         if not self.is_busy or self._is_sending_unknown_length or not self._transport.can_write_eof():
             return False  # TLS does not support half-close
-        request = self._current_request or self._next_request
+        request = self.request_in_progress
         ends_at_half_close = self._limits.ends_at_half_close
         if request is not None and ends_at_half_close is not None and ends_at_half_close(request):
             return False
@@ -182,6 +182,11 @@ class HttpConnection(HttpProtocol):
             self._on_closed(self)
 
     # Server interface.
+
+    @property
+    def request_in_progress(self) -> Request | None:
+        """The request that is being handled, or whose response is being sent."""
+        return self._current_request or self._next_request
 
     def close_when_idle(self) -> None:
         self._closing = True

@@ -143,6 +143,11 @@ class Response(msgspec.Struct, frozen=True):
 Handler: TypeAlias = Callable[[Request], Awaitable[Response]]
 
 
+def json_response(document: object, status: int = 200, headers: Iterable[tuple[str, str]] = ()) -> Response:
+    """Returns a response with a JSON body."""
+    return Response(status, msgspec.json.encode(document), "application/json", tuple(headers))
+
+
 def text_error_response(error: HttpError) -> Response:
     """Returns the default plain-text response for an error."""
     return Response(error.status, f"{error.message}\n".encode(), headers=error.headers)

@@ -5,7 +5,7 @@ detects as HTTP/1.1.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import lru_cache, partial
 from ipaddress import ip_address
 from typing import cast
@@ -113,6 +113,9 @@ class HttpConnections:
     def __len__(self) -> int:
         return len(self._open)
 
+    def __iter__(self) -> Iterator[HttpConnection]:
+        return iter(self._open)
+
     def accept(self) -> asyncio.Protocol:
         """Returns the protocol for a new connection. At the limit, evicts an idle one or rejects the new one."""
         if self._closing:
@@ -186,7 +189,7 @@ class HttpServer:
         """
         self._net = net
         self._host, self._port = split_address(listen)
-        self._connections = HttpConnections(
+        self.connections = HttpConnections(
             handler,
             clock,
             limits,
@@ -206,17 +209,17 @@ class HttpServer:
 
     async def start(self) -> None:
         """Starts listening. Raises OSError, with the address in its message, on failure."""
-        self._server = await self._net.listen(self._connections.accept, self._host, self._port)
+        self._server = await self._net.listen(self.connections.accept, self._host, self._port)
         if self._port == 0 and self._server.sockets:
             self._port = int(self._server.sockets[0].getsockname()[1])
 
     def drain_connections(self, reason: str) -> None:
-        self._connections.drain()
+        self.connections.drain()
 
     async def stop(self, within_s: float = STOP_S_MAX) -> None:
         """Stops accepting, waits up to `within_s` seconds for requests in progress, and aborts the rest."""
         if self._server is None:
             return
         self._server.close()
-        await self._connections.close(within_s)
+        await self.connections.close(within_s)
         self._server = None

@@ -10,7 +10,7 @@ Streaming methods already have grpc's signature. Any method may return messages 
 """
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeAlias
 
 import grpc
@@ -45,6 +45,19 @@ def add_servicer(
             response_serializer=_serialize,
         )
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service.full_name, handlers),))
+
+
+def with_status_codes(codes: Mapping[type[Exception], grpc.StatusCode], method: Unary) -> Behavior:
+    """Adapts a method, and maps its errors to the first code that matches. The details are their `message`, if any."""
+
+    async def call(request: Any, context: Any) -> object:
+        try:
+            return await method(request)
+        except tuple(codes) as error:
+            code = next(code for kind, code in codes.items() if isinstance(error, kind))
+            return await context.abort(code, getattr(error, "message", str(error)))
+
+    return call
 
 
 def _serialize(response: Any) -> bytes:

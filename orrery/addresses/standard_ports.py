@@ -115,6 +115,17 @@ def choose_ports(state: ClusterState, choice: PortChoice | None, *, is_running: 
     state.ports = ports
 
 
+def choose_dependencies(state: ClusterState, previous: ClusterState, named: Sequence[str]) -> None:
+    """Records which services have never been named. Raises OperatorError if a running one would need another port."""
+    requested = {*previous.services} - {*previous.dependencies}
+    requested.update(named)
+    state.dependencies = [service for service in state.services if service not in requested]
+    for node in previous.nodes.values():
+        added = set(standard_ports(state, node.service)) - set(standard_ports(previous, node.service))
+        if added and is_alive(node.pid, node.start):
+            raise OperatorError(f"{node.service} is running without its standard ports; run `orrery down` first")
+
+
 def reject_duplicate_ports(state: ClusterState) -> None:
     """Raises OperatorError if a port in the table is the default of another name that the cluster serves."""
     owners: dict[int, str] = {}
@@ -199,7 +210,8 @@ def find_standard_port_conflicts(
             datagrams = spec.ports[spec.port_of_endpoint(port.endpoint)].has_datagrams
             for host in _listen_hosts(state):
                 if reason := port_unavailable_reason(host, port.number, datagrams=datagrams):
-                    yield f"the {port.name} {reason}; free it, {_remedy(port.name)}"
+                    remedy = f"free it, {_remedy(port.name)}; a second checkout needs `--ports auto`"
+                    yield f"the {port.name} {reason}; {remedy}"
                     break
 
 

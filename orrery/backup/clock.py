@@ -40,7 +40,7 @@ def restored_profile(manifest: Manifest) -> str:
 
 async def restore_clock_offset(manifest: Manifest, service: str, members: Sequence[RestoredMember]) -> None:
     """Stores the backup's offset with the restored data of a service. Raises OSError."""
-    if not manifest.clock_offset_s or SERVICES[service].runs_external_server:
+    if not manifest.clock_offset_s or SERVICES[service].external:
         return
     for member in members:
         if member.runtime is not None:
@@ -49,7 +49,7 @@ async def restore_clock_offset(manifest: Manifest, service: str, members: Sequen
 
 def require_no_future_data(manifest: Manifest, service: str) -> None:
     """Raises OperatorError if a member that keeps real time would see the time of a service's data go back."""
-    if not manifest.clock_offset_s or SERVICES[service].runs_external_server:
+    if not manifest.clock_offset_s or SERVICES[service].external:
         return
     ended_ms = max(group.taken_ms[1] for group in manifest.services[service].groups.values())
     data_time_s = ended_ms / 1000 + manifest.clock_offset_s

@@ -37,11 +37,11 @@ class SourceCluster(NamedTuple):
     reported: Mapping[str, ReportedSettings] = {}
     """The configuration that each service has reported. Empty for a local cluster."""
     api_net: Net | None = None
-    """The network for the `api` ports of external servers, which sends root's token."""
+    """The network for the backup ports of external servers, which sends root's token."""
 
     def service_client(self, service: str) -> PeerClient:
-        if SERVICES[service].runs_external_server:
-            return PeerClient.for_service(service, self.nodes, self.api_net or self.net, "api")
+        if external := SERVICES[service].external:
+            return PeerClient.for_service(service, self.nodes, self.api_net or self.net, external.backup_port)
         return PeerClient.for_service(service, self.nodes, self.net)
 
 

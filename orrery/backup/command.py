@@ -9,6 +9,7 @@ from pathlib import Path
 from cluster.deployment.catalog import service_name
 from plugin.arguments import add_data_dir
 from plugin.errors import OperatorError
+from plugin.local.discovery import DATA_DIR
 
 SERVICES_HELP = "only these services and the services that store their data (default: all)"
 REPOSITORY_HELP = "the repository: a folder, or s3://BUCKET/PREFIX with the usual AWS_* variables"
@@ -116,6 +117,8 @@ def run(
         raise OperatorError("a new backup is named automatically; --copy is for list, verify and remove", code=2)
     if secrets_dir is not None and not Path(secrets_dir).is_dir():
         raise OperatorError(f"--secrets-dir: {secrets_dir} is not a directory", code=2)
+    if registry is None:
+        _reject_own_directory(data_dir, to)
     read_passphrase(passphrase_file)  # Fails now, so that `--every` does not retry with an unusable file.
     if registry is None and _switch_to_owner(data_dir, to, passphrase_file):
         passphrase_file = None
@@ -155,6 +158,23 @@ def run(
         if every is None:
             return 0
         time.sleep(max(0.0, began_s + wait_s - time.monotonic()))
+
+
+def _reject_own_directory(data_dir: str, to: str) -> None:
+    """Raises OperatorError for a folder that is deleted together with the cluster."""
+    from net.s3.client.urls import is_s3_url
+    from plugin.local.state import ClusterDirectory
+
+    directory = ClusterDirectory(data_dir)
+    # With `--data-dir .`, the root is the user's directory, and only some of its entries are the cluster's.
+    is_shared = Path.cwd().is_relative_to(directory.root.resolve()) and directory.root.name != DATA_DIR
+    own = directory.private_paths if is_shared else [directory.root]
+    if not is_s3_url(to) and any(Path(to).resolve().is_relative_to(path.resolve()) for path in own):
+        raise OperatorError(
+            f"{to} is inside the cluster's directory, so the backup would be lost together with the cluster; "
+            f"choose a folder outside {directory.root}",
+            code=2,
+        )
 
 
 def _switch_to_owner(data_dir: str, to: str, passphrase_file: str | None) -> bool:

@@ -27,13 +27,13 @@ from orrery.backup.clock import read_clock_offset_s
 from orrery.backup.cluster import SourceCluster
 from orrery.backup.lock import LOCK_FILE, RepositoryLock
 from orrery.backup.manifest import Manifest
-from orrery.backup.repository import FOLDERS, Repository
+from orrery.backup.repository import Repository
 from orrery.backup.secret_files import read_secrets
 from orrery.backup.service import USER_STORE, report_backup_time, service_backup
 from orrery.backup.storage import BucketStorage, Storage
 from orrery.backup.transaction import begin_backup
 from orrery.supervision.layout import services_with_dependencies
-from plugin.backup.files import DamagedBackup, InClusterRepository
+from plugin.backup.files import DamagedBackup
 from plugin.backup.source import PeerClient
 from plugin.errors import OperatorError
 from plugin.local.liveness import process_start_time
@@ -89,7 +89,7 @@ async def create_backup(
             stack.push_async_callback(source.close)
         writer = transaction.writer
         disk = RealDisk(str(scratch))
-        writer.excluded = await _detect_in_cluster_repository(repository.storage, transaction.lock, sources, services)
+        await _reject_own_store(repository.storage, transaction.lock, sources, services)
         for service in services:
             source = sources[service]
             try:
@@ -109,15 +109,15 @@ async def create_backup(
         return BackupResult(manifest, writer.new_bytes, writer.repaired)
 
 
-async def _detect_in_cluster_repository(
+async def _reject_own_store(
     storage: Storage, lock: RepositoryLock, sources: dict[str, PeerClient], included: Sequence[str]
-) -> InClusterRepository | None:
-    """Returns the repository's location if the cluster itself stores it. Raises OperatorError.
+) -> None:
+    """Raises OperatorError if the cluster itself stores the repository.
 
     Many URLs can lead to one store, so this asks the cluster whether it has the lock file that was just written.
     """
     if not isinstance(storage, BucketStorage):
-        return None
+        return
     for service, source in sources.items():
         try:
             etag = await service_backup(service).find_object_etag(source, storage.bucket, storage.prefix + LOCK_FILE)
@@ -126,12 +126,11 @@ async def _detect_in_cluster_repository(
                 raise
             continue
         if etag is not None and etag in {version.strip('"') for version in lock.versions}:
-            print_error(
-                f"warning: bucket {storage.bucket} is in this cluster's own object store, so this backup is lost"
-                " together with the cluster. Set AWS_ENDPOINT_URL to another store, or back up to a folder"
+            raise OperatorError(
+                f"bucket {storage.bucket} is in this cluster's own object store, so the backup would be lost together"
+                " with the cluster; set AWS_ENDPOINT_URL to another store, or back up to a folder",
+                code=2,
             )
-            return InClusterRepository(storage.bucket, tuple(f"{storage.prefix}{folder}/" for folder in FOLDERS))
-    return None
 
 
 @contextmanager

@@ -60,7 +60,7 @@ async def restore_member(
     handler = service_backup(service, is_exact=exact)
     if conflicts := conflicting_file_names(root):
         # For example, a node has lost only its log, and the other nodes still depend on its drives.
-        missing = "database" if SERVICES[service].runs_external_server else "log"
+        missing = "database" if SERVICES[service].external else "log"
         raise OperatorError(f"{root} has {', '.join(conflicts)} but no {missing}; nothing was restored")
     if isinstance(config, ReplicatedConfig) and config.added_member_id:
         raise OperatorError(
@@ -105,7 +105,7 @@ async def _choose_generation(manifest: Manifest, config: ReplicatedConfig, handl
     generation = compute_restore_generation(manifest, config, exact=handler.is_exact, skipped=skipped)
     has_leader, rejecting = await _probe_members(handler.service, config, generation)
     if skipped and rejecting and not has_leader:
-        # Release 0.4 skips no entries. Its members have other logs, and may be joined only once they have a leader.
+        # Release 0.4 skipped no entries. The logs that it restored differ, and can be joined only if there is a leader.
         unskipped = compute_restore_generation(manifest, config, exact=False)
         has_leader, others = await _probe_members(handler.service, config, unskipped)
         if has_leader:
@@ -181,7 +181,7 @@ def reason_to_skip(service: str, config: ServiceConfig) -> str:
     """Returns why a member needs no restore, or an empty string."""
     if service_backup(service).has_data(Path(config.data_dir)):
         return f"{config.node} already has data; it was not changed."
-    members = _settings(config)[f"{service}.members"] if SERVICES[service].runs_external_server else ()
+    members = _settings(config)[f"{service}.members"] if SERVICES[service].has_external_replication else ()
     if members:
         first, _, _ = members[0].partition("=")
         if first != config.node:

@@ -18,19 +18,17 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from orrery.backup.chunks import CHUNKS_FOLDER, ChunkStore, to_damaged_backup_error
+from orrery.backup.chunks import ChunkStore, to_damaged_backup_error
 from orrery.backup.encryption import Cipher, DecryptionFailed, WrappedKey, generate_cipher, unlock_cipher
 from orrery.backup.files import ChunkedReader, LegacyReader
 from orrery.backup.lock import LockLost, RepositoryLock
-from orrery.backup.manifest import LEGACY_DATA_FOLDER, LEGACY_FORMAT, Manifest, decode_manifest, encode_manifest
+from orrery.backup.manifest import LEGACY_FORMAT, Manifest, decode_manifest, encode_manifest
 from orrery.backup.storage import PreconditionFailed, Storage, read_all
 from plugin.backup.files import BackupReader, DamagedBackup
 from plugin.errors import OperatorError
 from runtime.terminal import print_error
 
 MANIFESTS = "orrery-copies"
-FOLDERS = (MANIFESTS, CHUNKS_FOLDER, LEGACY_DATA_FOLDER)
-"""The folders that belong to a repository. Nothing outside them is ever changed."""
 PASSPHRASE_VARIABLE = "BACKUP_PASSPHRASE"  # noqa: S105 - the name of a variable
 TIME_FORMAT = "%Y%m%dT%H%M%SZ"
 _MANIFEST = re.compile(rf"{MANIFESTS}/([0-9]{{8}}T[0-9]{{6}}Z(?:-[0-9]{{1,18}})?)\.json")

@@ -122,6 +122,8 @@ def _restored_settings(manifest: Manifest, service: str) -> dict[str, Any]:
     settings = dict(manifest.cluster.settings.get(service, {}))
     for key in secret_file_settings(SERVICES[service]):
         settings.pop(key, None)
+    if hold_setting := SERVICES[service].hold_setting:
+        settings[hold_setting] = True
     if service in manifest.services:
         default_config = config_class(SERVICES[service])()  # type: ignore[call-arg]  # every service has defaults
         defaults = {key: value for key, _, value in iter_values(default_config)}

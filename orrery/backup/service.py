@@ -30,7 +30,7 @@ async def report_backup_time(source: PeerClient, taken_ms: int) -> None:
     """Sends the time of a committed backup to the service's processes, which export it as a metric."""
 
     async def report(member: PeerReplicaHost) -> None:
-        # The alert needs only one process. Release 0.3 does not have this method.
+        # The alert needs only one process.
         with suppress(grpc.aio.AioRpcError):
             await SnapshotsStub(member.channel).RecordBackup(
                 pb.RecordBackupRequest(taken_ms=taken_ms), timeout=REPORT_S

@@ -1,6 +1,7 @@
 """Reads the settings to record in a backup of a registry-discovered cluster; a restore needs them."""
 
 import json
+import secrets
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
@@ -10,7 +11,6 @@ from cluster.service.settings_page import FILES_PATH, SETTINGS_PATH
 from cluster.spec import ServiceSpec
 from plugin.admin_client import Unreachable, admin_request
 from plugin.credentials import token_from_environment
-from runtime.terminal import print_error
 
 TIMEOUT_S = 5.0
 USERS_KV_PEERS = "users.kv_peers"
@@ -42,7 +42,6 @@ def read_settings(nodes: Sequence[Node]) -> dict[str, ReportedSettings]:
 def _service_settings(nodes: Sequence[Node]) -> ReportedSettings:
     spec = nodes[0].service
     problem = ""
-    old_node = ""
     for node in nodes:
         try:
             page, files = (
@@ -61,19 +60,25 @@ def _service_settings(nodes: Sequence[Node]) -> ReportedSettings:
                     key: value for key, value in json.loads(page.body).items() if is_backed_up_setting(spec, key)
                 }
                 existing = json.loads(files.body)
+                settings |= _replace_passwords(spec, existing)
                 return ReportedSettings(
                     settings,
                     [name for name in spec.secret_files if f"{name}_file" in existing],
                     has_users=USERS_KV_PEERS in json.loads(page.body),
                 )
-            old_node = node.name if page.status == 404 else old_node
             problem = f"{node.name} responds with status {page.status}"
         except (Unreachable, ValueError, AttributeError, TypeError) as error:
             problem = f"{node.name}: {error}"
-    if old_node:
-        print_error(f"warning: the settings of {spec.name} are not recorded, because {old_node} runs an older release")
-        return ReportedSettings({})
     return ReportedSettings({}, error=problem)
+
+
+def _replace_passwords(spec: ServiceSpec, existing: Sequence[str]) -> dict[str, str]:
+    """Returns a random value for each password without which a restored service would admit every client.
+
+    The admin port reports only that the password is set.
+    """
+    names = [variable.login_setting for variable in spec.environment if variable.login_setting]
+    return {name: secrets.token_hex(16) for name in names if name in existing or f"{name}_file" in existing}
 
 
 def secret_file_settings(spec: ServiceSpec) -> list[str]:

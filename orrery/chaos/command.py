@@ -11,11 +11,11 @@ FAULTS = ("kill", "pause", "partition", "one-way", "restart", "kill-all", "full-
 
 def add_arguments(chaos: argparse.ArgumentParser) -> None:
     """Declares the arguments of `orrery chaos`."""
-    add_data_dir(chaos, "the cluster's directory")
+    add_data_dir(chaos, "the running cluster to use, and the place of the histories")
     chaos.description = (
-        "Injects faults into the cluster in --data-dir (a temporary cluster if none is running) while clients write and"
-        " read, heals each fault, and checks the client histories. It also takes a backup during the faults, and checks"
-        " a temporary cluster that is restored from it. Test data has unique names and is removed"
+        "Injects faults into a temporary cluster, or the running one that --data-dir or $ORRERY_DATA_DIR names, while"
+        " clients write and read, heals each fault, and checks the client histories. It also takes a backup during the"
+        " faults, and checks a temporary cluster that is restored from it. Test data has unique names and is removed"
         " afterwards, or by retention if the service cannot delete data."
     )
     known = ", ".join(services_with_module("operations.traffic"))

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+import os
 import random
 import signal
 import sys
@@ -40,6 +41,7 @@ from orrery.supervision.owned_files import hide_from_git
 from orrery.supervision.supervisor import Supervisor
 from plugin.chaos.traffic import ClusterAccess, client_addresses
 from plugin.errors import OperatorError
+from plugin.local.discovery import NamedDirectory
 from plugin.local.environment import client_variables_with_secrets
 from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory, ClusterState
@@ -85,8 +87,9 @@ def run(
 
     home = ClusterDirectory(data_dir)
     home.become_owner()
+    is_named = isinstance(data_dir, NamedDirectory) or bool(os.environ.get("ORRERY_DATA_DIR"))
     with (
-        _target_cluster(home, services, destructive, print_line) as directory,
+        _target_cluster(home if is_named else None, services, destructive, print_line) as directory,
         tempfile.TemporaryDirectory(prefix="orrery-chaos-backup-") as scratch,
     ):
         # Connections fail constantly during a run, so logging would be noise.
@@ -156,33 +159,37 @@ def _run_interruptible(
 
 @contextmanager
 def _target_cluster(
-    home: ClusterDirectory, services: Sequence[str], destructive: Sequence[str], print_line: Callable[[str], None]
+    named: ClusterDirectory | None,
+    services: Sequence[str],
+    destructive: Sequence[str],
+    print_line: Callable[[str], None],
 ) -> Iterator[ClusterDirectory]:
-    """Yields the running cluster, or a temporary cluster that is removed afterwards.
+    """Yields the named cluster if it is running, or else a temporary cluster that is removed afterwards.
 
     `destructive` names the faults and options that destroy data, which require a temporary cluster.
     """
-    running_state = home.load()
-    if running_state is not None and Supervisor(home).running_nodes(running_state):
+    running_state = named.load() if named else None
+    if named and running_state is not None and Supervisor(named).running_nodes(running_state):
         if destructive:
             raise OperatorError(
-                f"{', '.join(destructive)} destroys data; stop this cluster, and chaos starts its own", code=2
+                f"{', '.join(destructive)} destroys data; name no cluster, and chaos starts its own",
+                code=2,
             )
-        if reason := _unhealthy_reason(home, running_state):
+        if reason := _unhealthy_reason(named, running_state):
             raise OperatorError(f"the cluster is not healthy: {reason}")
-        if nodes := nodes_with_fault_rules(home):
+        if nodes := nodes_with_fault_rules(named):
             raise OperatorError(
                 f"fault rules are active on {', '.join(nodes)} and would affect the checks; "
                 "`orrery fault clear` removes them"
             )
-        yield home
+        yield named
         return
     defaults = [name for name in services_with_module("operations.traffic") if name in default_services()]
     with reserve_ports(HOST, PORT_SPAN) as port_base, tempfile.TemporaryDirectory(prefix="orrery-chaos-") as root:
         directory = ClusterDirectory(root)
         directory.create()
         supervisor = Supervisor(directory)
-        print_line(f"No cluster is running in {home.root}; starting a temporary one in {root}.")
+        print_line(f"Starting a temporary cluster in {root}; --data-dir selects a running one.")
         state = supervisor.prepare_state(list(services) or defaults, HOST, port_base, None)
         try:
             with directory.locked():

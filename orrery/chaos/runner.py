@@ -23,7 +23,7 @@ from orrery.chaos.resize import additions, during_change, removals
 from orrery.monitoring.placement_status import missing_message, unavailable_message
 from orrery.monitoring.status import fetch_placement, fetch_process_info
 from orrery.supervision.layout import services_with_dependencies
-from orrery.supervision.supervisor import unready_reason
+from orrery.supervision.readiness import unready_reason
 from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic, client_addresses
 from plugin.errors import OperatorError
 from plugin.local.nodes import cluster_nodes

@@ -22,8 +22,7 @@ class LazyCommandParser(argparse.ArgumentParser):
         if self.module:
             module = import_project_module(self.module)
             self.module = ""
-            # Services written for earlier releases name the function `declare`.
-            (getattr(module, "add_arguments", None) or module.declare)(self)
+            module.add_arguments(self)
             self.set_defaults(run=module.run)
 
     def parse_known_args(self, args=None, namespace=None):  # type: ignore[no-untyped-def]  # as argparse's
@@ -86,9 +85,3 @@ def subcommands(parser: argparse.ArgumentParser) -> dict[str, LazyCommandParser]
         if isinstance(action, argparse._SubParsersAction):
             return action.choices
     return {}
-
-
-def keep_abbreviations(command: argparse.ArgumentParser, option: str, *abbreviations: str) -> None:
-    """Accepts released abbreviations that a newer option has made ambiguous. Help and completion omit them."""
-    actions = command._option_string_actions
-    actions.update(dict.fromkeys(abbreviations, actions[option]))

@@ -9,9 +9,11 @@ from orrery.cli.node_selection import is_paused, select_all, select_leaders
 from orrery.cli.summary import StartProgress
 from orrery.maintenance.rolling import rolling_restart
 from orrery.supervision.owned_files import remove_owned_files
+from orrery.supervision.readiness import reject_old_nodes
 from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.nodes import resolve_node
+from plugin.local.running import remove_from_list
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.terminal import Progress, print_error
 
@@ -86,6 +88,7 @@ def start(directory: ClusterDirectory, nodes: Sequence[str], wait: float) -> int
         if not nodes:
             print("All of its nodes are already running.")
         errors, resolved = _resolve_nodes(supervisor, state, nodes)
+        reject_old_nodes(state)
         with_colocated = [other for node in resolved for other in state.colocated_nodes(node)]
         progress = Progress(with_colocated)
         report = progress.update
@@ -260,6 +263,7 @@ def _stop_all(supervisor: Supervisor, state: ClusterState) -> bool:
         forced = supervisor.stop(state, list(state.nodes))
     finally:
         had_console = supervisor.stop_console(state)
+    remove_from_list(supervisor.directory)
     for name in running:
         print(f"{name}  {'killed because it did not stop in time' if name in forced else 'stopped'}")
     if had_console and not running:

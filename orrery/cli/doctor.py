@@ -281,7 +281,7 @@ def _check_client_tools(directory: ClusterDirectory, state: ClusterState | None)
 
 def _check_installations(directory: ClusterDirectory, state: ClusterState | None) -> Iterator[Finding]:
     for service, spec in SERVICES.items():
-        if not spec.runs_external_server:
+        if not spec.external:
             continue
         try:
             yield Finding(service, "ok", check_installation(directory, state, service, f"{service}-1"))

@@ -2,71 +2,58 @@
 
 import json
 import os
+import re
 import shlex
-from collections.abc import Mapping
 
-from cluster.deployment.catalog import SERVICES, all_services
-from orrery.configuration.aws_overrides import AWS_OVERRIDES
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from orrery.project.binding import project_of_cluster
-from orrery.project.environment import application_variables, omitted_variables
-from orrery.project.overridden_tests import warn_about_overridden_tests
-from orrery.testing.command import RUN_MARKER
-from plugin.local.environment import CONSOLE_VARIABLE, client_variables_with_secrets
-from plugin.local.liveness import is_alive
-from plugin.local.state import ClusterDirectory, ClusterState
+from orrery.project.environment import MARKER, Environment
+from orrery.project.other_servers import is_running
+from orrery.project.templates import is_variable_name
+from plugin.local.environment import client_variables_with_secrets
+from plugin.local.state import ClusterDirectory
 from runtime.terminal import print_error
 
-LIBPQ_OVERRIDES = ("PGHOSTADDR", "PGSERVICE", "PGSSLMODE", "PGSSLROOTCERT", "PGSSLCERT", "PGSSLKEY")
+_LOCAL_ADDRESS = re.compile(r"(?:localhost|127\.0\.0\.1):[0-9]{1,5}")
 
 
-def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:
-    """Prints the cluster's and the project's variables as exports for `eval "$(orrery env)"`, or as JSON."""
+def env(directory: ClusterDirectory, *, as_json: bool = False, explain: bool = False) -> int:
+    """Prints the cluster's and the project's variables as commands for `eval "$(orrery env)"`, or as JSON."""
     state = directory.require_state()
-    variables = client_variables_with_secrets(directory, state)
-    is_stopped_on_standard_ports = state.ports is not None and not _has_live_process(state)
-    if is_stopped_on_standard_ports:
+    cluster = client_variables_with_secrets(directory, state)
+    if state.ports is not None and not is_running(state):
         print_error(f"warning: the cluster in {directory.root} is stopped, and another one may be using its ports")
-    _warn_about_client_overrides(variables)
-    project = project_of_cluster(directory)
-    console_url = variables.get(CONSOLE_VARIABLE)
-    variables = application_variables(directory, state, project, variables)
-    if not (directory.root / RUN_MARKER).exists():
-        warn_about_overridden_tests(project, variables)
-    unset = []
-    if project is not None and not as_json:
-        unset = [name for name in project.unset if name in os.environ and name not in variables]
-    service_variables = {variable.name for name in all_services() for variable in SERVICES[name].environment}
-    possible = {*service_variables, "AWS_ENDPOINT_URL", *omitted_variables(project, variables)}
-    untouched = possible - {*variables, *unset}
-    stale = sorted(name for name in untouched if ":" in os.environ.get(name, ""))  # An address contains a colon.
-    if stale:
-        print_error(f"warning: these variables keep the addresses of other servers: {' '.join(stale)}")
-    if as_json:
-        print(json.dumps(variables, indent=2))
+    environment = Environment(directory, state, project_of_cluster(directory), cluster, is_for_shell=True)
+    if explain:
+        _print_explanation(environment)
         return 0
-    for name in unset:
-        print(f"unset {name}")
-    for name, value in variables.items():
+    if environment.withheld:
+        names = ", ".join(environment.withheld)
+        print_error(f"not exporting {names}: tests would use the development data; see `orrery env --explain`")
+    if as_json:
+        print(json.dumps(environment.values, indent=2))
+        return 0
+    for name in filter(is_variable_name, environment.removed):
+        if name in os.environ:
+            print(f"unset {name}")
+    for name, value in environment.values.items():
         # A path can contain spaces. `#` starts a comment only at the beginning of a word.
-        is_console = name == CONSOLE_VARIABLE and value == console_url
+        is_console = name == CONSOLE_VARIABLE and value == cluster.get(name)
         shell_value = value if is_console else shlex.quote(value)
-        print(f"export {name}={shell_value}")
+        if is_variable_name(name):
+            print(f"export {name}={shell_value}")
     return 0
 
 
-def _has_live_process(state: ClusterState) -> bool:
-    return any(is_alive(node.pid, node.start) for node in state.nodes.values())
-
-
-def _warn_about_client_overrides(variables: Mapping[str, str]) -> None:
-    """Warns about variables in the environment that take precedence over the cluster's `variables` in clients."""
-    if "AWS_ENDPOINT_URL" in variables:
-        harmless_values = ("", "false", variables["AWS_ENDPOINT_URL"])
-        for name in AWS_OVERRIDES:
-            if os.environ.get(name, "").lower() not in harmless_values:
-                print_error(f"{name} is set, so S3 clients will not use this cluster; run `unset {name}`")
-    if "PGHOST" in variables:
-        for name in LIBPQ_OVERRIDES:
-            is_harmless = os.environ.get(name, "") in ("", "allow", "prefer", "disable")
-            if not is_harmless and name not in variables:
-                print_error(f"{name} is set, so PostgreSQL clients may not use this cluster; run `unset {name}`")
+def _print_explanation(environment: Environment) -> None:
+    """Prints each variable's source. Any value can be a secret, so only its local addresses are shown."""
+    changes = {name: variable for name, variable in environment.changes.items() if name != MARKER}
+    width = max(map(len, changes))
+    for name, variable in sorted(changes.items()):
+        line = f"{name:<{width}}  from {variable.source}"
+        if variable.reason:
+            action = "unset" if variable.value is None else "replaced"
+            line += f"; {action}, because {variable.reason}"
+        if addresses := _LOCAL_ADDRESS.findall(variable.value or ""):
+            line += f" ({', '.join(addresses)})"
+        print(line)

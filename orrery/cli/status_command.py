@@ -7,12 +7,15 @@ from dataclasses import asdict
 
 from orrery.monitoring.status import DEV_MODE_NOTICE, collect_status, format_status
 from plugin.local.liveness import is_alive
-from plugin.local.nodes import console_url
+from plugin.local.nodes import console_url, report_held_deliveries, require_running_cluster
 from plugin.local.state import ClusterDirectory, ClusterState
 
 
 def status(directory: ClusterDirectory, *, as_json: bool, registry: str | None = None) -> int:
-    """Prints one row per process. Raises OperatorError if there is no cluster; `--json` prints an empty list first."""
+    """Prints one row per process. Raises OperatorError if there is no cluster; `--json` prints an empty list first.
+
+    The table also ends with that error if no node runs. JSON does not, because its reader gets each node's state.
+    """
     if registry is not None:
         from orrery.console.clusters import DiscoveredCluster
         from orrery.monitoring.registry_discovery import parse_addresses
@@ -35,6 +38,9 @@ def status(directory: ClusterDirectory, *, as_json: bool, registry: str | None =
         # Scripts parse the table. The key is omitted because users paste this output into bug reports.
         if sys.stdout.isatty() and is_alive(state.console_pid, state.console_start):
             print(f"\nConsole: {console_url(state)} (`orrery console` prints the URL with its key)")
+        sys.stdout.flush()
+        report_held_deliveries(state)
+        require_running_cluster(directory, state)
     directory.require_state()
     return 0
 

@@ -10,11 +10,13 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Self
 
-from cluster.deployment.catalog import default_services
+from cluster.deployment.catalog import SERVICES, default_services
 from cluster.deployment.topology import Node, client_certificate
+from cluster.deployment.variables import PASSWORD_SETTINGS
+from cluster.spec import ExampleClient
 from orrery.monitoring.status import DEV_MODE_NOTICE, StatusReport, StatusRow
 from plugin.local.discovery import default_data_dir
-from plugin.local.environment import client_environment
+from plugin.local.environment import chosen_value, client_environment
 from plugin.local.nodes import cluster_nodes, node_with_stable_addresses
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.terminal import colourize, draw_transient_line, escape_unprintable, format_table
@@ -27,10 +29,11 @@ LOG_INTERVAL_S = 20.0
 """Interval in seconds at which a slow start logs its progress to stderr when there is no terminal."""
 _FIXED_COMMAND_COUNT = 3
 """The number of commands that the summary always suggests: `env`, `status` and `down`."""
-_CACHE_PASSWORDS = ("cache.password", "cache.password_file")
-_KAFKA_LOGIN = (
-    '-X security.protocol=sasl_plaintext -X sasl.mechanism=PLAIN -X sasl.username=root -X "sasl.password=$ORRERY_TOKEN"'
+_CURL = ExampleClient(
+    "curl", login='-u "root:$ORRERY_TOKEN"', tls="--proto-default https --cacert {ca} --cert {certificate} --key {key}"
 )
+_CLIENTS = [_CURL, *(spec.example_client for spec in SERVICES.values() if spec.example_client)]
+"""The programs that need options. Others, such as etcdctl and aws, read their credentials from the environment."""
 
 
 class StartProgress:
@@ -145,43 +148,29 @@ def _example_commands(state: ClusterState, stable_nodes: Sequence[Node], count: 
     commands = []
     for examples in (*examples_by_service, [metrics_command]):
         commands += [command for command in examples if command in chosen]
-    commands = _add_credentials(state, commands, metrics_command)
-    return _add_tls_options(state, commands)
+    if state.users_keys_file:  # DNS clients are anonymous, so they see no services by default.
+        commands = [command for command in commands if not command.startswith("dig ")]
+    for client in _CLIENTS:
+        commands = [_add_options(state, client, each, is_public=each == metrics_command) for each in commands]
+    return commands
 
 
 def _format_examples(node: Node) -> list[str]:
     return [example.format_map(node.endpoints) for example in node.service.examples]
 
 
-def _add_credentials(state: ClusterState, commands: list[str], metrics_command: str) -> list[str]:
-    """Returns `commands` with the credentials that the cluster requires. `metrics_command` is left unchanged."""
-    if not state.users_keys_file:
-        cache_settings = state.settings.get("cache", {})
-        if not any(cache_settings.get(key) for key in _CACHE_PASSWORDS):
-            return commands
-        redis_cli = 'redis-cli --no-auth-warning -u "$REDIS_URL"'
-        return [re.sub(r"^redis-cli -u \S+", redis_cli, command) for command in commands]
-    # etcdctl and aws read their credentials from the environment, and Kafka accepts root's certificate.
-    logins = {"curl": '-u "root:$ORRERY_TOKEN"', "redis-cli": '--user root --pass "$ORRERY_TOKEN" --no-auth-warning'}
-    if not state.certificates:
-        logins["kcat"] = _KAFKA_LOGIN
-    commands = [command if command == metrics_command else _add_options(command, logins) for command in commands]
-    # DNS clients are anonymous, so they see no services by default.
-    return [command for command in commands if not command.startswith("dig ")]
-
-
-def _add_tls_options(state: ClusterState, commands: list[str]) -> list[str]:
-    """Returns `commands` with the client certificate, if the cluster has one."""
-    files = client_certificate(state.certificates)
-    if files is None:
-        return commands
-    tls = shlex.join(["--cacert", files.ca, "--cert", files.certificate, "--key", files.key])
-    kafka = " ".join(f"-X ssl.{name}.location={shlex.quote(file)}" for name, file in files._asdict().items())
-    options = {"curl": f"--proto-default https {tls}", "redis-cli": tls, "kcat": f"-X security.protocol=ssl {kafka}"}
-    return [_add_options(command, options) for command in commands]
-
-
-def _add_options(command: str, options_by_program: Mapping[str, str]) -> str:
-    for program, options in options_by_program.items():
-        command = command.replace(f"{program} ", f"{program} {options} ")
-    return command
+def _add_options(state: ClusterState, client: ExampleClient, command: str, *, is_public: bool) -> str:
+    """Returns `command` with the certificate and the credentials that the cluster requires of `client`."""
+    words = [client.program]
+    needs_login = not is_public
+    if files := client_certificate(state.certificates):
+        quoted_files = {name: shlex.quote(file) for name, file in files._asdict().items()}
+        words.append(client.tls.format_map(quoted_files))
+        needs_login &= not client.logs_in_with_certificate
+    if state.users_keys_file:
+        if needs_login:
+            words.append(client.login)
+    elif client.with_password and any(chosen_value(state, setting) for setting in PASSWORD_SETTINGS):
+        pattern, replacement = client.with_password
+        command = re.sub(pattern, replacement, command)
+    return command.replace(f"{client.program} ", f"{' '.join(words)} ")

@@ -4,30 +4,31 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from types import FrameType
 from typing import Literal
 
+from cluster.spec import AWS_SHARED_REGIONS
 from orrery.addresses.port_ranges import reserve_ports
 from orrery.addresses.standard_ports import chosen_numbers, former_aws_port_holders
 from orrery.cli.summary import StartProgress, format_summary
 from orrery.configuration.dev_mode import require_insecure_for_dev_mode
 from orrery.configuration.settings import Settings
-from orrery.configuration.shared_settings import DEV
+from orrery.configuration.shared_settings import AWS, DEV
 from orrery.maintenance.rolling import rolling_restart
 from orrery.monitoring.status import StatusReport, collect_status
 from orrery.project.binding import load_record, project_for_start, record_new_cluster
-from orrery.project.environment import application_variables
 from orrery.project.file import Project
-from orrery.project.options import combine_options, parse_ports_option, require_safe_host
-from orrery.project.overridden_tests import warn_about_overridden_tests
+from orrery.project.options import ClusterOptions, combine_options, parse_ports_option, require_safe_host
 from orrery.project.port_guard import reject_other_servers
+from orrery.project.removed_options import FileChanges
 from orrery.project.seed import apply_create
 from orrery.supervision import layout, processes
 from orrery.supervision.owned_files import find_conflicts, hide_from_git
-from orrery.supervision.supervisor import POLL_S, NodeFailed, Supervisor
+from orrery.supervision.readiness import NodeFailed
+from orrery.supervision.supervisor import POLL_S, Supervisor
 from plugin.errors import OperatorError
-from plugin.local.environment import client_variables_with_secrets
+from plugin.local.nodes import report_held_deliveries
 from plugin.local.state import ClusterDirectory, ClusterState
 from plugin.resources import PartlyAppliedError
 from runtime.terminal import colourize, print_error
@@ -76,7 +77,6 @@ def up(
     options = combine_options(
         project, services, profile, dev, parse_ports_option(ports), settings, authenticates=authenticates
     )
-    changes = options.settings
     _prepare_directory(directory)
     running: list[str] = []
     try:
@@ -94,6 +94,11 @@ def up(
                     avoided = chosen_numbers(options.ports) | chosen_numbers(project_ports)
                     base = reservation.enter_context(reserve_ports(host or layout.HOST, layout.PORT_SPAN, avoided))
                 profile = options.profile if is_new else profile
+                file_changes = None
+                if project is not None:
+                    file_changes = FileChanges(directory, stored, project, options)
+                    options = file_changes.options
+                changes = options.settings
                 state = supervisor.prepare_state(
                     options.services,
                     host,
@@ -104,6 +109,7 @@ def up(
                     users=users,
                     dev=options.dev,
                     ports=options.ports,
+                    removed_settings=options.removed_settings,
                 )
                 if stored is not None and not stored.dev:
                     require_insecure_for_dev_mode(state, insecure=insecure)
@@ -113,6 +119,8 @@ def up(
                     reject_other_servers(project, directory, state)
                 if is_new:
                     record_new_cluster(directory, project)
+                if file_changes is not None:
+                    file_changes.record_start()
                 changes_services = stored is not None and state.services != stored.services
                 has_work = bool(changes) or project is not None or stored is None or changes_services
                 if running and not detach and not has_work:
@@ -126,14 +134,16 @@ def up(
                 if changes_services:
                     supervisor.stop_console(state)  # A console of an earlier release fails on an unknown service.
                 console = _start_console(supervisor, state)
-            restarted = _apply_settings(supervisor, state, changes, previous_settings, timeout)
+            restarted = _apply_settings(supervisor, state, options, previous_settings, timeout)
+            if file_changes is not None:
+                file_changes.record_success()
             state = directory.require_state()
             registration_wait_s = REGISTERED_S_MAX if started or restarted else 0.0
             report = wait_until_registered(directory, state, registration_wait_s)
             if project is not None:
                 _apply_create(supervisor, state, project, keeps_running=detach or bool(running))
-                _check_variables(directory, state, project)
             headline = _format_headline(directory, started, restarted)
+            report_held_deliveries(state)
             print(format_summary(directory, state, report, console, headline), flush=True)
             if detach or running:
                 return 0
@@ -198,15 +208,23 @@ def _start_nodes(
 
 
 def _apply_settings(
-    supervisor: Supervisor, state: ClusterState, changes: Settings, previous: Settings, wait_s: float
+    supervisor: Supervisor, state: ClusterState, options: ClusterOptions, previous: Settings, wait_s: float
 ) -> list[str]:
     """Restarts the nodes of the changed services that have pending settings, and returns their names.
 
     If a node fails with the new settings, this restores the `previous` ones and raises OperatorError.
     """
     directory = supervisor.directory
-    affected = [name for name, node in state.nodes.items() if node.service in changes or DEV in changes]
-    pending = [name for name in affected if layout.pending_settings(directory, state, name)]
+    changes = options.settings
+    removed = [path for paths in options.removed_settings.values() for path in paths]
+
+    def is_pending(current: ClusterState, name: str) -> bool:
+        has_removed_setting = layout.has_outdated_values(directory, current, name, removed)
+        return has_removed_setting or bool(layout.pending_settings(directory, current, name))
+
+    affects_all = DEV in changes or AWS_SHARED_REGIONS in changes.get(AWS, ())
+    affected = [name for name, node in state.nodes.items() if affects_all or node.service in changes]
+    pending = [name for name in affected if is_pending(state, name)]
     pending += [name for name in former_aws_port_holders(directory, state) if name not in pending]
     if not pending:
         return []
@@ -216,7 +234,7 @@ def _apply_settings(
     except NodeFailed as failure:
         with directory.locked_state() as failed_state:
             # Nodes without pending settings already have the new ones, so the rollback must restart them.
-            changed = [name for name in affected if not layout.pending_settings(directory, failed_state, name)]
+            changed = [name for name in affected if not is_pending(failed_state, name)]
             failed_state.settings = previous
             supervisor.stop(failed_state, [failure.node])
         try:
@@ -240,13 +258,6 @@ def _apply_create(supervisor: Supervisor, state: ClusterState, project: Project,
         if isinstance(error.__cause__, PartlyAppliedError):
             advice = "The file may be partly applied, so run `orrery reset`, which deletes all data, and `orrery up`."
         raise OperatorError(f"{error}\nThe cluster {outcome}. {advice}") from error
-
-
-def _check_variables(directory: ClusterDirectory, state: ClusterState, project: Project) -> None:
-    """Warns if the variables of `orrery env` would make the tests use this cluster's development data."""
-    with suppress(OperatorError):  # The commands that need an invalid value of `[env]` report it.
-        cluster = client_variables_with_secrets(directory, state)
-        warn_about_overridden_tests(project, application_variables(directory, state, project, cluster))
 
 
 def _start_console(supervisor: Supervisor, state: ClusterState) -> str:

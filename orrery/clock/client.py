@@ -2,7 +2,15 @@
 
 import msgspec
 
-from cluster.clock.messages import ADVANCE_S_MAX, CLOCK_PATH, SEVERAL_PROCESSES, Advance, ClockReading, parse_advance_s
+from cluster.clock.messages import (
+    ADVANCE_S_MAX,
+    CLOCK_PATH,
+    SEVERAL_PROCESSES,
+    Advance,
+    AdvanceResult,
+    ClockReading,
+    parse_advance_s,
+)
 from cluster.users.tokens import read_root_token
 from plugin.admin_client import Unreachable, admin_request
 from plugin.errors import OperatorError
@@ -12,13 +20,13 @@ from plugin.local.state import ClusterDirectory, ClusterState
 RESPONSE_S_MAX = ADVANCE_S_MAX + 10.0
 
 
-def advance(data_dir: str, seconds: float) -> None:
+def advance(data_dir: str, seconds: float) -> AdvanceResult:
     """Moves the clock forward without a confirmation, and returns when what was due has happened.
 
     Raises OperatorError.
     """
     request = Advance(parse_seconds(seconds), yes=True)
-    _call(data_dir, "POST", msgspec.json.encode(request))
+    return msgspec.json.decode(_call(data_dir, "POST", msgspec.json.encode(request)), type=AdvanceResult)
 
 
 def read(data_dir: str) -> ClockReading:
@@ -62,8 +70,6 @@ def _call(data_dir: str, method: str, body: bytes) -> bytes:
         )
     except Unreachable as error:
         raise OperatorError(f"{node.name} does not respond: {error}; see `orrery status`") from error
-    if response.status in (404, 405):
-        raise OperatorError("the cluster runs an earlier release, which has no clock; `orrery restart` upgrades it")
     if response.status != 200:
         raise OperatorError(response.body.decode(errors="replace").strip())
     return response.body

@@ -9,10 +9,11 @@ from datetime import UTC, datetime
 
 import msgspec
 
-from cluster.clock.messages import format_offset
+from cluster.clock.messages import ClockReading, format_offset
 from orrery.cli.commands import confirm
 from orrery.clock import client
 from plugin.arguments import add_data_dir
+from plugin.local.nodes import cluster_nodes, report_held_deliveries
 from plugin.local.state import ClusterDirectory
 
 
@@ -35,18 +36,33 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
 
 def run(action: str, data_dir: str, as_json: bool, duration: str = "", yes: bool = False) -> int:
     """Runs `orrery clock ACTION`. Raises OperatorError."""
-    if action == "advance":
-        seconds = client.parse_seconds(duration)
-        directory = ClusterDirectory(data_dir)
-        state = client.require_adjustable_cluster(directory)
-        warning = f"This expires the data in {directory.root} that is due within {duration}. The clock cannot go back."
-        if not confirm(warning, yes=yes or state.is_temporary):
-            return 1
-        client.advance(data_dir, seconds)
-    reading = client.read(data_dir)
-    if as_json:
-        print(msgspec.json.encode(reading).decode())
+    if action == "show":
+        reading = client.read(data_dir)
+        print(msgspec.json.encode(reading).decode() if as_json else _describe_time(reading))
         return 0
-    now = datetime.fromtimestamp(reading.now, UTC)
-    print(f"The cluster's time is {now:%Y-%m-%d %H:%M:%S} UTC, {format_offset(reading.offset_s)} ahead of real time.")
+    seconds = client.parse_seconds(duration)
+    directory = ClusterDirectory(data_dir)
+    state = client.require_adjustable_cluster(directory)
+    warning = f"This expires the data in {directory.root} that is due within {duration}. The clock cannot go back."
+    if not confirm(warning, yes=yes or state.is_temporary):
+        return 1
+    result = client.advance(data_dir, seconds)
+    report_held_deliveries(state)
+    specs = [node.service for node in cluster_nodes(state)]
+    real_time = {spec.name: spec.real_time_uses for spec in specs if spec.real_time_uses}
+    if as_json:
+        print(msgspec.json.encode(msgspec.structs.asdict(result) | {"real_time": real_time}).decode())
+        return 0
+    print(_describe_time(result))
+    if result.pending:
+        print(f"Still being delivered: {', '.join(result.pending)}.")
+    if result.capped:
+        print(f"More runs were due than one advance starts, so advance in smaller steps: {', '.join(result.capped)}.")
+    for name, uses in real_time.items():
+        print(f"The time of {name} did not move for {uses}.")
     return 0
+
+
+def _describe_time(reading: ClockReading) -> str:
+    now = datetime.fromtimestamp(reading.now, UTC)
+    return f"The cluster's time is {now:%Y-%m-%d %H:%M:%S} UTC, {format_offset(reading.offset_s)} ahead of real time."

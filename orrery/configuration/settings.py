@@ -14,10 +14,9 @@ import msgspec
 from cluster.aws.config import AwsSection
 from cluster.deployment.catalog import config_class, find_spec, import_service_module, services_with_module
 from cluster.service.dev_config import DevSection
-from cluster.spec import AWS_ROOT_SECRET, ServiceSpec
+from cluster.spec import AWS_ROOT_ACCESS_KEY, AWS_ROOT_SECRET, ServiceSpec
 from orrery.configuration.shared_settings import (
     ACCESS_KEY,
-    ACCESS_KEY_SERVICE,
     AWS,
     DEV,
     ROOT_KEY_SETTINGS,
@@ -41,6 +40,8 @@ _PATH_SUFFIXES = ("_file", ".access_log", ".bin_dir")
 """Name suffixes of settings that hold paths, which must not depend on the operator's working directory."""
 _REQUIRED_FILE_SUFFIXES = (".password_file", ".certificate_file", ".key_file")
 """Name suffixes of settings that name a file without which a process does not start."""
+_RETENTION_WORDS = ("retention", "retained", "auto_compaction")
+"""Parts of the names of settings that limit how much data a service keeps, or for how long."""
 _DERIVED = {
     "dev.enabled": "use --dev",
     "dev.init_marker": "`orrery up` sets it automatically",
@@ -54,8 +55,8 @@ _TLS_ADVICE = (
 
 
 class _SharedSections(msgspec.Struct):
-    aws: AwsSection
-    dev: DevSection
+    aws: AwsSection = msgspec.field(default_factory=AwsSection)
+    dev: DevSection = msgspec.field(default_factory=DevSection)
 
 
 def parse_settings(texts: Sequence[str]) -> Settings:
@@ -83,8 +84,6 @@ def parse_settings(texts: Sequence[str]) -> Settings:
             if path in ROOT_KEY_SETTINGS:
                 # A root key is stored as a shared setting, whichever service it was given for.
                 path = ROOT_KEY_SETTINGS[path]
-                if path == ACCESS_KEY:
-                    settings.setdefault(AWS, {})[ACCESS_KEY_SERVICE] = service
                 service = AWS
                 validate_root_key(path, str(parsed))
         except ValueError as error:
@@ -133,14 +132,35 @@ def validate_files(service: str, settings: Mapping[str, Value]) -> None:
         raise OperatorError(f"the settings of {service}: {error}", code=2) from error
 
 
+def default_value(service: str, path: str) -> object:
+    """Returns the default of a setting, or None if this release does not have the setting."""
+    if path == ACCESS_KEY:
+        return AWS_ROOT_ACCESS_KEY
+    config = _SharedSections if service in (AWS, DEV) else config_class(find_spec(service))
+    default = next((setting.default for setting in all_settings(config) if setting.key == path), None)
+    return list(default) if isinstance(default, tuple) else default
+
+
+def may_delete_data(service: str, path: str, current: Value) -> bool:
+    """Returns whether a service could delete stored data, or not find it, if a setting returns to its default."""
+    default = default_value(service, path)
+    if service in (AWS, DEV) or default in (None, current):
+        return False
+    spec = find_spec(service)
+    if path in spec.fixed_settings:
+        return True
+    if path not in spec.retention_settings and not any(word in path for word in _RETENTION_WORDS):
+        return False
+    if isinstance(current, int | float) and isinstance(default, int | float):
+        is_unlimited = current <= 0
+        return default > 0 and (is_unlimited or default < current)
+    return True
+
+
 def reject_immutable_changes(spec: ServiceSpec, current: Mapping[str, Value], wanted: Mapping[str, Value]) -> None:
     """Raises OperatorError if `wanted` changes a setting that a service depends on to find its data."""
     for path in wanted.keys() & spec.fixed_settings:
-        described = all_settings(config_class(spec))
-        default = next(setting.default for setting in described if setting.key == path)
-        if isinstance(default, tuple):
-            default = list(default)
-        if wanted[path] != current.get(path, default):
+        if wanted[path] != current.get(path, default_value(spec.name, path)):
             raise OperatorError(
                 f"--set: {path} determines where {spec.name} stores its data and cannot be changed; "
                 "set it when you create a cluster",

@@ -5,10 +5,11 @@ exception: it replaces the generated key in the cluster's secrets.
 """
 
 import re
+import secrets
 from collections.abc import Mapping, Sequence
 from typing import cast
 
-from cluster.spec import AWS_ROOT_ACCESS_KEY, AWS_ROOT_SECRET, ServiceSpec
+from cluster.spec import AWS_ROOT_ACCESS_KEY, AWS_ROOT_SECRET, AWS_ROOT_SERVICE, AWS_SHARED_REGIONS, ServiceSpec
 from plugin.errors import OperatorError
 from plugin.local.environment import ROOT_ACCESS_KEY_SETTINGS, root_access_key, root_access_keys
 from plugin.local.state import ClusterDirectory, ClusterState, write_atomically
@@ -18,9 +19,7 @@ AWS = "aws"
 DEV = "dev"
 ACCESS_KEY = "aws.root_access_key"
 SECRET_KEY = "aws.root_secret_key"  # noqa: S105
-ACCESS_KEY_SERVICE = "service"
-"""The key under which parsed settings record the service, or `aws`, for which `--set` specified ACCESS_KEY."""
-REVOKED_KEYS = "objects.revoked_access_keys"
+REVOKED_KEYS = f"{AWS_ROOT_SERVICE}.revoked_access_keys"
 """Stored under `aws` with ACCESS_KEY, because a failed start restores the previous settings of the object store."""
 ROOT_KEY_SETTINGS = dict.fromkeys(ROOT_ACCESS_KEY_SETTINGS, ACCESS_KEY) | {
     SECRET_KEY: SECRET_KEY,
@@ -41,6 +40,16 @@ def validate_root_key(path: str, value: str) -> None:
         raise ValueError("a secret key consists of 1 to 256 printable ASCII characters, and cannot start with #")
 
 
+def default_aws_settings(paths: Sequence[str]) -> dict[str, Value]:
+    """Returns the changes that give the `aws` settings among `paths` the values of a new cluster."""
+    defaults: dict[str, Value] = {
+        ACCESS_KEY: AWS_ROOT_ACCESS_KEY,
+        SECRET_KEY: secrets.token_hex(32),
+        AWS_SHARED_REGIONS: False,
+    }
+    return {path: value for path, value in defaults.items() if path in paths}
+
+
 def shared_settings(state: ClusterState, spec: ServiceSpec) -> dict[str, Value]:
     """Returns the shared settings that apply to the nodes of a service, by dotted path."""
     settings: dict[str, Value] = {}
@@ -51,8 +60,11 @@ def shared_settings(state: ClusterState, spec: ServiceSpec) -> dict[str, Value]:
     if access_key and AWS_ROOT_SECRET in spec.secrets:
         section = spec.secret_file_setting(AWS_ROOT_SECRET).partition(".")[0]
         settings[f"{section}.root_access_key"] = access_key
+    has_aws_section = spec.name != AWS_ROOT_SERVICE and AWS_ROOT_SECRET in spec.secrets
+    if has_aws_section and AWS_SHARED_REGIONS in aws_settings:
+        settings[AWS_SHARED_REGIONS] = aws_settings[AWS_SHARED_REGIONS]
     revoked = aws_settings.get(REVOKED_KEYS)
-    if revoked and spec.name == "objects":
+    if revoked and spec.name == AWS_ROOT_SERVICE:
         settings[REVOKED_KEYS] = revoked
     return settings
 
@@ -64,28 +76,25 @@ def merge_shared_settings(
     if DEV in changes:
         state.settings[DEV] = {**state.settings.get(DEV, {}), **changes[DEV]}
     aws_changes = changes.get(AWS, {})
+    if AWS_SHARED_REGIONS in aws_changes:
+        state.settings.setdefault(AWS, {})[AWS_SHARED_REGIONS] = aws_changes[AWS_SHARED_REGIONS]
     secret_file = directory.secrets / AWS_ROOT_SECRET
     current_secret = ""
     if aws_changes and secret_file.exists():
         current_secret = secret_file.read_text(encoding="utf-8").strip()
     new_id = str(aws_changes.get(ACCESS_KEY, ""))
     new_secret = str(aws_changes.get(SECRET_KEY, current_secret))
-    service = str(aws_changes.get(ACCESS_KEY_SERVICE, AWS))
-    if service != AWS and new_id == root_access_key(state, service):
-        new_id = ""  # A script that repeats its setting of release 0.4 must not change the other services.
     other_ids = root_access_keys(state) - {new_id} if new_id else set()
     changes_id = bool(other_ids)
     changes_secret = new_secret != current_secret
     if is_running and current_secret and (changes_id or changes_secret):
         # During a rolling restart, the nodes would disagree about the keys.
         raise OperatorError("--set: the root keys cannot change while the cluster runs; run `orrery down` first")
-    if changes_id and any(directory.root.glob("data/objects-*/*")):  # The object store has stored the previous keys.
+    if changes_id and any(directory.root.glob(f"data/{AWS_ROOT_SERVICE}-*/*")):  # It has stored the previous keys.
         _revoke_previous_keys(state, new_id)
     if new_id:
-        _remove_settings(state, ROOT_ACCESS_KEY_SETTINGS)
+        _remove_access_keys(state)
         state.settings.setdefault(AWS, {})[ACCESS_KEY] = new_id
-    if SECRET_KEY in aws_changes:  # Release 0.4 stored it as a setting, which prevents the service from starting.
-        _remove_settings(state, (SECRET_KEY, AWS_ROOT_SECRET))
     if changes_secret:
         directory.secrets.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_atomically(secret_file, f"{new_secret}\n")
@@ -93,13 +102,13 @@ def merge_shared_settings(
 
 def _revoke_previous_keys(state: ClusterState, new_id: str) -> None:
     """Adds the current and the default root access key to the revoked ones, and removes `new_id` from them."""
-    revoked = {root_access_key(state, "objects"), AWS_ROOT_ACCESS_KEY}
+    revoked = {root_access_key(state, AWS_ROOT_SERVICE), AWS_ROOT_ACCESS_KEY}
     for settings in state.settings.values():
         revoked.update(cast("list[str]", settings.pop(REVOKED_KEYS, [])))
     state.settings.setdefault(AWS, {})[REVOKED_KEYS] = sorted(revoked - {new_id})
 
 
-def _remove_settings(state: ClusterState, paths: Sequence[str]) -> None:
+def _remove_access_keys(state: ClusterState) -> None:
     for settings in state.settings.values():
-        for path in paths:
+        for path in ROOT_ACCESS_KEY_SETTINGS:
             settings.pop(path, None)

@@ -14,20 +14,22 @@ The console has the operator's privileges, and any page that the user opens can 
 - **With users**, every read requires the key, a session or a stored user. The console reads with the operator's token,
   so a stored user needs the permission both for `console` and for the whole service that a request concerns.
   The calls of data pages use the user's own credentials instead, so the services apply its grants. A session
-  of a login file has no grants, so it needs the `admin` role for calls.
+  of a login file has no grants, so it needs the `admin` role for calls that are not `for_readers`.
 - **Changes to data** require a stored user's login or, in a cluster without users, the edit key. The console key and
   the roles of a login file can only read and inject faults.
+- **A login takes precedence over the keys**, which a browser may have stored for an earlier user.
 """
 
 import hmac
-import time
+import json
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from net.http import HttpError, Request
 from net.http.server import is_public_host
 from orrery.console.login import PERMISSIONS, LoginFile
-from orrery.console.logouts import Logouts
+from orrery.console.sessions import Sessions
 
 if TYPE_CHECKING:
     from cluster.oidc.login import RelyingParty, Session
@@ -63,7 +65,15 @@ FRAME_HEADERS = (
 class AccessControl:
     """Authorizes requests. Methods raise HttpError to reject one."""
 
-    def __init__(self, key: str | None, *, is_open: bool, login: LoginFile | None = None, edit_key: str = "") -> None:
+    def __init__(
+        self,
+        key: str | None,
+        *,
+        is_open: bool,
+        login: LoginFile | None = None,
+        edit_key: str = "",
+        sessions: Sessions | None = None,
+    ) -> None:
         """Creates the access rules. Without `key`, the console is read-only. `is_open` is whether the cluster's ports
         allow unauthenticated reads. `edit_key` is accepted in place of `key`.
         """
@@ -71,15 +81,13 @@ class AccessControl:
         self._edit_key = edit_key.encode()
         self._is_open = is_open
         self._login = login
-        self._logouts = Logouts()
+        self._sessions = sessions or Sessions()
         self.users: ConsoleUsers | None = None
         """The cluster's user store, or None in a cluster without users."""
 
     def find_user(self, request: Request) -> "Principal | None":
         """Returns the stored user on whose behalf a request is made, or None."""
-        if self.users is None or self.has_valid_key(request):
-            return None
-        return self.users.find_principal(request)
+        return None if self.users is None else self.users.find_principal(request)
 
     def require_grant(self, request: Request, action: str, *services: str, kind: str = "") -> None:
         """Rejects a stored user who may not perform `action` on all resources of `services`, or all of one kind."""
@@ -98,22 +106,22 @@ class AccessControl:
         if party is None:
             return None
         session = party.find_session(cookie_header(request))
-        if session is None or not self._is_current(session):
+        if session is None or self._sessions.find_token(_identify(session)) is None:
             return None
         return session
 
-    def _is_current(self, session: "Session") -> bool:
-        """Returns whether a single sign-on session has neither expired nor been ended by a logout."""
-        return time.time() < session.expires_s and not self._logouts.has_ended(_identify(session), session.expires_s)
+    def begin_session(self, response_headers: Iterable[tuple[str, str]]) -> None:
+        """Opens the single sign-on session whose cookies a response of the relying party sets, if it sets any."""
+        party = self.relying_party
+        assert party is not None
+        cookies = [value.partition(";")[0] for name, value in response_headers if name == "set-cookie"]
+        if (session := party.find_session(";".join(cookies))) is not None:
+            self._sessions.begin(_identify(session), session.expires_s)
 
     def end_session(self, request: Request) -> None:
         """Ends the request's single sign-on session, if it has one."""
         if (session := self.find_session(request)) is not None:
-            self._logouts.add(_identify(session), session.expires_s)
-
-    @property
-    def has_unexpired_logouts(self) -> bool:
-        return self._logouts.has_unexpired or (self.users is not None and self.users.logouts.has_unexpired)
+            self._sessions.end(_identify(session))
 
     @property
     def has_operator_key(self) -> bool:
@@ -150,7 +158,10 @@ class AccessControl:
         self._require_permission(request, permission)
 
     def has_valid_key(self, request: Request) -> bool:
-        return _has_key(request, self._key) or _has_key(request, self._edit_key)
+        """Returns whether a request has one of the keys, and no login."""
+        if not (_has_key(request, self._key) or _has_key(request, self._edit_key)):
+            return False
+        return self.find_user(request) is None and self.find_session(request) is None
 
     def is_operator(self, request: Request) -> bool:
         """Returns whether `require_operator_key` accepts a request that has no stored user."""
@@ -159,12 +170,18 @@ class AccessControl:
             return True
         return False
 
+    def is_reader(self, request: Request) -> bool:
+        """Returns whether a request without a stored user may run only the calls that are `for_readers`."""
+        return self.users is not None and not self.is_operator(request)
+
     def require_editor(self, request: Request) -> "Principal | None":
         """Rejects a request that may not change data. Returns the user whose grants apply, or None without users."""
         if self._key is None:
             raise HttpError(403, "this console is read-only")
         if self.users is not None:
             return self.users.require_editor(request)
+        if self.find_session(request) is not None:
+            raise HttpError(403, "single sign-on cannot change data: log out, and open the URL that `orrery up` prints")
         if not _has_key(request, self._edit_key):
             raise HttpError(403, "changing data requires the edit key: open the full URL that `orrery up` prints")
         return None
@@ -193,8 +210,8 @@ class AccessControl:
             raise HttpError(403, f"your account does not have the {permission} role")
 
 
-def _identify(session: "Session") -> tuple[object, ...]:
-    return session.subject, session.roles, session.expires_s
+def _identify(session: "Session") -> str:
+    return json.dumps([session.subject, session.roles, session.expires_s])
 
 
 def _has_key(request: Request, key: bytes | None) -> bool:

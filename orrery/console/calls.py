@@ -10,7 +10,7 @@ import msgspec
 
 from cluster.deployment.catalog import import_service_module, services_with_module
 from net.bearer import as_internal, with_token
-from net.http import ClientLimits, HttpClient, HttpError, Request, Response
+from net.http import ClientLimits, HttpClient, HttpError, Request, Response, json_response
 from orrery.console.access_control import AccessControl
 from plugin.page_calls import Call, CallContext, Download
 from plugin.service_api import ServiceApiClient
@@ -74,8 +74,9 @@ class PageCalls:
             raise HttpError(403, f"this data needs the secret key of {service}, which `orrery console` does not have")
         if call.needs_key and user is None:
             access.require_operator_key(request)
-        if user is None and access.users is not None and not access.is_operator(request):
-            # A single sign-on session has no grants, and the call would have root's.
+        # A single sign-on session has no grants, so its call has root's.
+        is_reader = user is None and access.is_reader(request)
+        if is_reader and not call.for_readers:
             raise HttpError(403, "this page requires a login with a user name and password, or the admin role")
         try:
             parameters = msgspec.json.decode(request.body, type=call.parameters)
@@ -84,7 +85,8 @@ class PageCalls:
         async with AsyncExitStack() as stack:
             if user is None:
                 api = create_api(service, self.operator_http)
-                context = CallContext(api, self._token, may_read_protected_data=access.is_operator(request))
+                is_operator = access.is_operator(request)
+                context = CallContext(api, self._token, may_read_protected_data=is_operator, is_reader=is_reader)
             else:
                 assert access.users is not None
                 token, aws_credentials = access.users.delegate(user)
@@ -99,7 +101,7 @@ class PageCalls:
             except OSError as error:
                 raise HttpError(503, f"{service} did not respond: {str(error) or type(error).__name__}") from error
             if not isinstance(result, Download):
-                return Response(200, msgspec.json.encode(result), "application/json")
+                return json_response(result)
             headers = [("content-disposition", "attachment")]
             body = _stream(result, stack.pop_all())  # The stream closes the user's client when the download ends.
             return Response(200, body, "application/octet-stream", headers, result.size)

@@ -19,7 +19,7 @@ from orrery.monitoring.status import (
     with_health_and_quorum,
     with_placement,
 )
-from orrery.supervision.supervisor import unready_reason
+from orrery.supervision.readiness import unready_reason
 from plugin.errors import OperatorError
 from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory

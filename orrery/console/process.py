@@ -23,6 +23,7 @@ from orrery.console.clusters import LocalCluster
 from orrery.console.idle import CERTIFICATE, exec_idle_listener
 from orrery.console.login import LoginFile
 from orrery.console.server import LIMITS, Console
+from orrery.console.sessions import Sessions
 from plugin.credentials import token_from_environment
 from plugin.errors import OperatorError
 from plugin.local.nodes import read_console_key, read_optional_key
@@ -64,14 +65,15 @@ async def _serve_until_unused(directory: ClusterDirectory, listening: socket.soc
     if not edit_key:
         _log.warning("the edit key is missing, empty or unreadable", extra={"file": str(directory.console_edit_key)})
     login = LoginFile(str(directory.console_login), key.encode())
-    access = AccessControl(key, is_open=files is None, login=login, edit_key=edit_key)
+    sessions = Sessions(directory.console_sessions)
+    access = AccessControl(key, is_open=files is None, login=login, edit_key=edit_key, sessions=sessions)
     async with TaskScope("console") as scope:
         users_task = None
         state = directory.require_state()
         if state.users_keys_file:
             from orrery.console.users import ConsoleUsers  # Imported lazily: most clusters have no users.
 
-            access.users = ConsoleUsers.for_local_cluster(directory, state)
+            access.users = ConsoleUsers.for_local_cluster(directory, state, sessions)
             users_task = scope.spawn(access.users.run(), name="users")
         await serve(LocalCluster(directory), access, files, listening, stop, unused_s_max=UNUSED_S_MAX)
         if users_task is not None:
@@ -110,9 +112,7 @@ async def serve(
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_INTERVAL_S):
                     await stop.wait()
-            # The idle listener would not keep the logouts.
-            is_in_use = len(connections) > 0 or access.has_unexpired_logouts
-            unused_s = 0.0 if is_in_use else unused_s + POLL_INTERVAL_S
+            unused_s = 0.0 if len(connections) else unused_s + POLL_INTERVAL_S
     finally:
         history_task.cancel()
         server.close()

@@ -13,7 +13,7 @@ from cluster.deployment.catalog import import_service_module, services_with_modu
 from cluster.pipeline import Pipeline
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandler
-from net.http import Handler, HttpClient, HttpError, HttpLimits, Request, Response
+from net.http import Handler, HttpClient, HttpError, HttpLimits, Request, Response, json_response
 from orrery.console.access_control import FRAME_HEADERS, HEADERS, AccessControl, cookie_header
 from orrery.console.actions import ActionOutcome, ActionRunner
 from orrery.console.calls import CALLS_PATH, PageCalls
@@ -22,7 +22,7 @@ from orrery.console.fault_rules import FaultRules
 from orrery.console.login import PERMISSIONS
 from orrery.console.logs import follow_log
 from orrery.console.observer import ClusterObserver
-from orrery.console.pages import pages_by_service
+from orrery.console.pages import page_titles, pages_by_service
 from orrery.console.request_log import RequestStreams
 from plugin.errors import OperatorError
 from plugin.service_api import ServiceApiClient
@@ -35,7 +35,6 @@ ACTION_BYTES_MAX = 64 * 1024
 _PAGE = Path(__file__).with_name("page")
 _TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 _FILES = {f"/{file.name}": file for file in _PAGE.iterdir() if file.suffix in _TYPES}
-_JSON = "application/json"
 _VIEWS = "/api/views/"
 _LOGS = "/api/logs/"
 _REQUESTS = "/api/requests"
@@ -101,6 +100,7 @@ class Console(RestDispatcher):
             if (http.method, http.path) == ("POST", party.logout_path):
                 self._access.end_session(http)
             status, text, headers = await party.handle(http.method, http.path, http.query, cookie_header(http))
+            self._access.begin_session(headers)
             extra_headers = [header for header in headers if header not in HEADERS]
             return Response(status, f"{text}\n".encode(), headers=extra_headers)
         response = await super().serve(request)
@@ -108,7 +108,7 @@ class Console(RestDispatcher):
         if isinstance(body, bytes):
             return response
         # A streamed response can outlive its authorization, so access is checked again for each chunk.
-        has_session = not self._access.has_valid_key(http) and self._access.find_session(http) is not None
+        has_session = self._access.find_session(http) is not None
         is_allowed = partial(self._is_still_allowed, http, has_session=has_session)
         return msgspec.structs.replace(response, body=_stream_while(is_allowed, body))
 
@@ -175,7 +175,7 @@ class Console(RestDispatcher):
                 raise HttpError(413, f"an action can have at most {ACTION_BYTES_MAX} bytes")
             outcome = await run(request)
             self.observer.poll_now()
-            return _json_response(outcome)
+            return json_response(outcome)
 
         return check_and_run
 
@@ -186,18 +186,18 @@ class Console(RestDispatcher):
         return await self._calls.serve(request, self._service_api_client)
 
     async def _serve_snapshot(self, _: Request) -> Response:
-        return _json_response(await self.observer.next_snapshot())
+        return json_response(await self.observer.next_snapshot())
 
     async def _serve_snapshots(self, _: Request) -> Response:
         return Response(200, self._stream_snapshots(), content_type="text/event-stream")
 
     async def _list_fault_rules(self, request: Request) -> Response:
         self._require_log_access(request)
-        return _json_response(await self._fault_rules.read())
+        return json_response(await self._fault_rules.read())
 
     async def _list_fault_kinds(self, request: Request) -> Response:
         self._require_log_access(request)
-        return _json_response(await self._fault_rules.operations())
+        return json_response(await self._fault_rules.operations())
 
     async def _serve_requests(self, request: Request) -> Response:
         self._require_log_access(request)
@@ -206,14 +206,14 @@ class Console(RestDispatcher):
         return Response(200, _event_stream("requests", first, batches), content_type="text/event-stream")
 
     async def _serve_permissions(self, request: Request) -> Response:
-        return _json_response({"can_change_data": self._access.is_editor(request)})
+        return json_response({"can_change_data": self._access.is_editor(request)})
 
     async def _list_services(self, _: Request) -> Response:
         services = dict.fromkeys(node.service.name for node in self._cluster.known_nodes())
-        return _json_response(list(services))
+        return json_response(list(services))
 
-    async def _list_pages(self, _: Request) -> Response:
-        return _json_response({service: dict(pages.titles) for service, pages in pages_by_service().items()})
+    async def _list_pages(self, request: Request) -> Response:
+        return json_response(page_titles(self._access, request))
 
     async def _serve_log(self, request: Request) -> Response:
         self._require_log_access(request)
@@ -236,6 +236,8 @@ class Console(RestDispatcher):
             if (principal := self._access.find_user(request)) is not None:
                 roles = " ".join(permission for permission in PERMISSIONS if users.allows(principal, permission))
                 attributes |= {"data-user": principal.name, "data-roles": roles}
+            elif session is not None and self._access.is_reader(request):
+                attributes["data-reader"] = "true"
         formatted = "".join(f' {name}="{html.escape(value)}"' for name, value in attributes.items())
         return f"<body{formatted}>"
 
@@ -263,23 +265,22 @@ class Console(RestDispatcher):
         views: Sequence[View] = import_service_module(service, "operations.views").VIEWS if has_views else ()
         api = self._service_api_client(service, self._http)
         if not self._access.has_operator_key:
-            views = [view for view in views if not view.requires_key(api)]
+            views = [view for view in views if not view.needs_key]
         if not number:
             fields = ("title", "heads", "none", "has_details", "filter_label")
-            return _json_response([{name: getattr(view, name) for name in fields} for view in views])
+            return json_response([{name: getattr(view, name) for name in fields} for view in views])
         valid_numbers = [str(index) for index in range(len(views))]
         if number not in valid_numbers:
             raise HttpError(404, f"{service} has no list {number}")
         view = views[int(number)]
-        requires_key = view.requires_key(api)
-        if requires_key:
+        if view.needs_key:
             self._access.require_operator_key(request)
         self._access.require_grant(request, "read", service)
-        if requires_key or view.reads_admin_port:
+        if view.needs_key or view.reads_admin_port:
             self._access.require_grant(request, "admin", service)
         try:
             query = msgspec.convert(dict(parse_qsl(request.query)), ViewQuery)
-            return _json_response(await view.read(api, query))
+            return json_response(await view.read(api, query))
         except ValueError as error:
             raise HttpError(400, str(error)) from error
 
@@ -303,10 +304,6 @@ def _find_file(path: str) -> Path | None:
     service, _, name = path.removeprefix(_SERVICE_FILES).partition("/")
     pages = pages_by_service().get(service)
     return None if pages is None else pages.find_file(name)
-
-
-def _json_response(value: object) -> Response:
-    return Response(200, msgspec.json.encode(value), content_type=_JSON)
 
 
 async def _event_stream(name: str, first: object, rest: AsyncGenerator[object, None]) -> AsyncIterator[bytes]:

@@ -1,8 +1,9 @@
-"""Logins to the console with the cluster's user store. A session is a signed token in a cookie."""
+"""Logins to the console with the cluster's user store. A cookie names a session, which has a signed token."""
 
 import asyncio
 import hmac
-from collections import deque
+import secrets
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import sha256
@@ -22,10 +23,10 @@ from cluster.users.authenticator import parse_basic
 from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.replica import UserReplica
 from cluster.users.store import UserStore
-from cluster.users.tokens import SIGNED_PREFIX, Claims, derive_secret, read_root_token, verify_claims
+from cluster.users.tokens import derive_secret, read_root_token
 from net.http import HttpError, Request, Response
 from net.s3.signature import Credentials
-from orrery.console.logouts import Logouts
+from orrery.console.sessions import Sessions
 from plugin.connection import create_authenticated_net, create_client_net, load_membership_keys
 from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory, ClusterState
@@ -34,7 +35,6 @@ from runtime.real import SystemClock, SystemRandomness
 
 SERVICE = "console"
 SESSION_S = 8 * 3600
-SAME_SECOND_LOGINS_MAX = 100
 CALL_S = 300
 """The lifetime of the credentials with which a call acts as its user."""
 EDIT_HEADER = "x-orrery-edit-token"
@@ -46,7 +46,16 @@ LOAD_S_MAX = 20.0
 class ConsoleUsers:
     """Authenticates and authorizes the console's users. `run` keeps their copy current."""
 
-    def __init__(self, keys_file: str, peers: Sequence[str], net: Net, *, cluster: str, has_tls: bool) -> None:
+    def __init__(
+        self,
+        keys_file: str,
+        peers: Sequence[str],
+        net: Net,
+        *,
+        cluster: str,
+        has_tls: bool,
+        sessions: Sessions | None = None,
+    ) -> None:
         """Creates an instance without users. `net` reaches kv's `peers`, and `cluster` distinguishes the cookie."""
         clock = SystemClock()
         random = SystemRandomness()
@@ -55,9 +64,7 @@ class ConsoleUsers:
         self._logins = PasswordLogins(self._access, random)
         store = UserStore(KvClient(peers, net=net, random=random, clock=clock, within_s=KV_TIMEOUT_S), clock, random)
         self._replica = UserReplica(store, self._access, clock, None, SERVICE, 0)
-        self.logouts = Logouts()
-        self._issued = deque[str](maxlen=SAME_SECOND_LOGINS_MAX)
-        """The latest session tokens. A new login avoids them, so that its logout ends no other session."""
+        self._sessions = sessions or Sessions()
         self._loaded = asyncio.Event()
         self._access.subscribe(self._loaded.set)
         # Browsers send cookies to all ports of a host. The gateway strips those with this prefix.
@@ -67,13 +74,18 @@ class ConsoleUsers:
             self._cookie_attributes += "; Secure"
 
     @staticmethod
-    def for_local_cluster(directory: ClusterDirectory, state: ClusterState) -> "ConsoleUsers":
+    def for_local_cluster(directory: ClusterDirectory, state: ClusterState, sessions: Sessions) -> "ConsoleUsers":
         """Returns the users of a cluster that `orrery up` started."""
         peers = [node.address("peer") for node in cluster_nodes(state) if node.service.name == "kv"]
         client_net = create_client_net(list(client_certificate(state.certificates) or ()))
         net = create_authenticated_net(client_net, str(directory.root))
         return ConsoleUsers(
-            state.users_keys_file, peers, net, cluster=str(directory.root), has_tls=bool(state.certificates)
+            state.users_keys_file,
+            peers,
+            net,
+            cluster=str(directory.root),
+            has_tls=bool(state.certificates),
+            sessions=sessions,
         )
 
     @staticmethod
@@ -94,16 +106,14 @@ class ConsoleUsers:
         """Delays a request with a session until the users are loaded, because an idle console restarts on demand."""
         if self._loaded.is_set():
             return
-        if self._session_token(request) or request.headers.get("authorization"):
+        if self._session_id(request) or request.headers.get("authorization"):
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._loaded.wait(), LOAD_S_MAX)
 
     def find_principal(self, request: Request) -> Principal | None:
         """Returns the user of a valid session cookie or bearer token, or None."""
-        token = self._token(request)
-        if not token or self._has_ended(token):
-            return None
-        return self._access.find_token(token)
+        token = _bearer_token(request) or self._sessions.find_token(self._session_id(request))
+        return self._access.find_token(token) if token else None
 
     def require_editor(self, request: Request) -> Principal:
         """Returns the user who changes data. Raises HttpError.
@@ -117,11 +127,11 @@ class ConsoleUsers:
         return principal
 
     def _lacks_edit_token(self, request: Request) -> bool:
-        token = self._token(request)
-        if not token.startswith(SIGNED_PREFIX):  # It is not a session, so it needs none.
+        if _bearer_token(request):  # It is not a session, so it needs none.
             return False
+        session_id = self._session_id(request)
         given = request.headers.get(EDIT_HEADER, "").encode("latin-1")
-        return not any(hmac.compare_digest(given, _edit_token(key, token).encode()) for key in self._access.keys)
+        return not any(hmac.compare_digest(given, _edit_token(key, session_id).encode()) for key in self._access.keys)
 
     def delegate(self, principal: Principal) -> tuple[str, Credentials]:
         """Returns a token and AWS credentials with a user's permissions in all services. They stay in this process."""
@@ -154,70 +164,38 @@ class ConsoleUsers:
         if basic is None:
             raise HttpError(400, "send the user name and password as Basic credentials")
         user_name, password = basic
-        if self._find_session(password.decode("latin-1")) is not None:
-            # Otherwise a copy of the cookie could obtain its edit token, or a session that outlasts the logout.
-            raise HttpError(401, "a session cookie cannot be used as a password")
         try:
             principal = await self._logins.login(user_name, password, request.peer)
         except LoginThrottled as error:
             raise HttpError(429, str(error)) from None
         except LoginFailed as error:
             raise HttpError(401, str(error)) from None
-        token = self._issue_session_token(principal)
-        edit_token = _edit_token(self._access.keys[0], token)
-        return self._cookie_response(token, SESSION_S, {"edit_token": edit_token})
-
-    def _issue_session_token(self, principal: Principal) -> str:
-        """Returns a token that has not ended, and if possible one that no other login has. Raises HttpError.
-
-        Only the expiry time distinguishes the sessions of a user, so each candidate expires a second earlier.
-        """
-        lifetime_s = SESSION_S
-        if principal.expires_s:  # The credentials limit the session.
-            lifetime_s = min(lifetime_s, principal.expires_s - int(self._access.clock.wall_s()))
-        lifetimes_s = [max(1, lifetime_s - offset_s) for offset_s in range(SAME_SECOND_LOGINS_MAX)]
-        candidates = [self._access.sign_token(principal, candidate_s) for candidate_s in lifetimes_s]
-        candidates.sort(key=lambda token: token in self._issued)  # Unused tokens come first.
-        for token in candidates:
-            if not self._has_ended(token):
-                self._issued.append(token)
-                return token
-        raise HttpError(429, "this login has ended recently; retry, or log in with a password")
+        session_id = secrets.token_urlsafe()
+        self._sessions.begin(session_id, time.time() + SESSION_S, self._access.sign_token(principal, SESSION_S))
+        edit_token = _edit_token(self._access.keys[0], session_id)
+        return self._cookie_response(session_id, SESSION_S, {"edit_token": edit_token})
 
     async def log_out(self, request: Request) -> Response:
         """Ends the session, and deletes its cookie."""
-        if (session := self._find_session(self._session_token(request))) is not None:
-            self.logouts.add(session, session.expires_s)
+        self._sessions.end(self._session_id(request))
         return self._cookie_response("", 0, {})
 
-    def _find_session(self, token: str) -> Claims | None:
-        """Returns the claims of a token that `log_in` has issued, even if it has ended."""
-        if not token.startswith(SIGNED_PREFIX):
-            return None
-        claims = verify_claims(self._access.keys, token)
-        if claims is None or claims.audience != SERVICE:
-            return None
-        return claims
-
-    def _has_ended(self, token: str) -> bool:
-        session = self._find_session(token)
-        return session is not None and self.logouts.has_ended(session, session.expires_s)
-
-    def _cookie_response(self, token: str, lifetime_s: int, body: dict[str, str]) -> Response:
-        cookie = f"{self._cookie}={token}; Max-Age={lifetime_s}; {self._cookie_attributes}"
+    def _cookie_response(self, session_id: str, lifetime_s: int, body: dict[str, str]) -> Response:
+        cookie = f"{self._cookie}={session_id}; Max-Age={lifetime_s}; {self._cookie_attributes}"
         return Response(200, msgspec.json.encode(body), "application/json", (("set-cookie", cookie),))
 
-    def _token(self, request: Request) -> str:
-        scheme, _, token = request.headers.get("authorization", "").partition(" ")
-        return token if scheme.lower() == "bearer" else self._session_token(request)
-
-    def _session_token(self, request: Request) -> str:
+    def _session_id(self, request: Request) -> str:
         header = ";".join(request.headers.get_all("cookie"))
         return next(iter(find_cookie_values(header, self._cookie)), "")
 
 
-def _edit_token(key: bytes, session_token: str) -> str:
-    return derive_secret(key, f"console edits of {session_token}")
+def _bearer_token(request: Request) -> str:
+    scheme, _, token = request.headers.get("authorization", "").partition(" ")
+    return token if scheme.lower() == "bearer" else ""
+
+
+def _edit_token(key: bytes, session_id: str) -> str:
+    return derive_secret(key, f"console edits of {session_id}")
 
 
 def _key_lines(keys_file: str) -> list[str]:

@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 
-from cluster.deployment.catalog import SERVICES
+from cluster.deployment.catalog import SERVICES, service_name
 from cluster.deployment.topology import join_address
 from net.http.address import check_address
 from orrery.addresses.port_ranges import reserve_ports
@@ -24,6 +24,7 @@ from orrery.container.image import build_image
 from orrery.project.binding import record_new_cluster
 from orrery.project.file import Project
 from orrery.project.options import ClusterOptions, combine_options
+from orrery.project.removed_options import FileChanges
 from orrery.project.seed import apply_create
 from orrery.supervision import layout
 from orrery.supervision.installations import check_installation
@@ -69,7 +70,7 @@ def run(advertise_kafka: str | None, build: bool, postgres: int | None, insecure
         raise OperatorError("--postgres needs --build", code=2)
     directory = ClusterDirectory(data_dir)
     if advertise_kafka is not None:
-        if "broker" not in directory.require_state().services:
+        if service_name("kafka") not in directory.require_state().services:
             raise OperatorError("this container does not run Kafka; add kafka to ORRERY_SERVICES")
         directory.become_owner()
         _advertise_kafka(directory, advertise_kafka, "--advertise-kafka")
@@ -140,28 +141,39 @@ def _start(supervisor: Supervisor, project: Project, cleanup: ExitStack) -> tupl
         if supervisor.can_move_ports(stored):
             avoided = chosen_numbers(options.ports) | {public_console_port}
             base = reservation.enter_context(reserve_ports(HOST, layout.PORT_SPAN, avoided))
+        file_changes = FileChanges(directory, stored, project, options, default_dev=True)
+        options = file_changes.options
         dev = True if is_new and options.dev is None else options.dev
         state = supervisor.prepare_state(
-            options.services, HOST, base, "small", settings=options.settings, dev=dev, ports=options.ports
+            options.services,
+            HOST,
+            base,
+            "small",
+            settings=options.settings,
+            dev=dev,
+            ports=options.ports,
+            removed_settings=options.removed_settings,
         )
         state.ports_are_public = True
         state.public_console_port = public_console_port
-        if "broker" in state.services:
-            _configure_kafka(directory, state)
+        for service in state.services:
+            _configure_kafka(directory, state, service)
         if is_new:
             record_new_cluster(directory, project)
+        file_changes.record_start()
         first_node = next(iter(state.nodes))  # Nodes that share a process share the log of the first one.
         log = cleanup.enter_context(closing(LogFollower(directory.log_path(first_node))))
         cleanup.callback(_stop, supervisor, log)
         supervisor.start_all(state, lambda *_: None)
+        file_changes.record_success()
     return state, log
 
 
 def _require_servers(options: ClusterOptions) -> None:
     """Raises OperatorError if the image lacks the external server of a service."""
     for name in options.services or ():
-        has_own_binaries = bool(options.settings.get(name, {}).get(f"{name}.bin_dir"))
-        if SERVICES[name].runs_external_server and not has_own_binaries:
+        external = SERVICES[name].external
+        if external and not options.settings.get(name, {}).get(external.bin_dir_setting):
             try:
                 check_installation(ClusterDirectory(os.devnull), None, name, name)
             except OperatorError as error:
@@ -169,15 +181,15 @@ def _require_servers(options: ClusterOptions) -> None:
                 raise OperatorError(message, code=2) from error
 
 
-def _configure_kafka(directory: ClusterDirectory, state: ClusterState) -> None:
-    """Advertises the Kafka port as published under the same number, unless the environment names another address."""
-    kafka_port = next((port.number for port in standard_ports(state, "broker") if port.name == "kafka"), None)
-    if not kafka_port:
+def _configure_kafka(directory: ClusterDirectory, state: ClusterState, service: str) -> None:
+    """Advertises a service's Kafka port as published under the same number, unless the environment has an address."""
+    port = next((port for port in standard_ports(state, service) if port.name == "kafka"), None)
+    if port is None:
         return
-    address = os.environ.get(KAFKA_VARIABLE) or join_address(HOST, kafka_port)
+    address = os.environ.get(KAFKA_VARIABLE) or join_address(HOST, port.number)
     _advertise_kafka(directory, address, KAFKA_VARIABLE)
     file = directory.root / "config" / KAFKA_ADDRESS_FILE
-    state.settings.setdefault("broker", {})["broker.published_address_file"] = str(file)
+    state.settings.setdefault(service, {})[port.address_file_setting] = str(file)
 
 
 def _print_new_lines(log: LogFollower) -> None:

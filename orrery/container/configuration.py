@@ -28,8 +28,8 @@ _FOREIGN_PASSWORDS = (
     "REDIS_PASSWORD",
     "VALKEY_PASSWORD",
 )
-_LOCALSTACK_NAMES = {"dynamodbstreams": "documents", "iam": "objects", "sesv2": "notifications", "sts": "objects"}
-"""The names in LocalStack's SERVICES that are not also aliases of Orrery's services."""
+_LOCALSTACK_NAMES = {api: spec.name for spec in SERVICES.values() for api in (*spec.aws_apis, *spec.aws_api_aliases)}
+"""The service of each AWS API in LocalStack's SERVICES."""
 
 
 def container_project(environment: Mapping[str, str]) -> Project:

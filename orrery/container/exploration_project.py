@@ -6,7 +6,7 @@ signs are escaped.
 
 import os
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from pathlib import Path, PurePosixPath
 from typing import Any, TypeAlias
@@ -18,6 +18,7 @@ from plugin.errors import OperatorError
 Definition: TypeAlias = dict[str, Any]
 
 _SHARED_VOLUME = "orrery-explore"
+_COPIER = "orrery-copy"
 _PLUGIN_VOLUME = "orrery-plugins"
 _PLUGIN_DIR = "/opt/orrery/app/orrery/explore"
 """The image's directory with the plugins of the test runners. Docker copies it into the new volume."""
@@ -36,7 +37,7 @@ def isolate_project(development: Definition, name: str, application: str) -> Def
     project["volumes"] = {volume: {} for volume in development.get("volumes", ())}
     project["networks"] = {network: {} for network in development.get("networks", ())}
     services = project["services"]
-    writable = _writable_sources(services[application])
+    copies = _name_copies(services[application])
     for service_name, service in services.items():
         _reject_shared_resources(service_name, service)
         for key in _EXCLUSIVE_KEYS:
@@ -47,7 +48,13 @@ def isolate_project(development: Definition, name: str, application: str) -> Def
             service["networks"][network] = {"aliases": [*aliases, *other_names]}
         if "build" in service:  # The development project has already built this image.
             service.setdefault("image", f"{development['name']}-{service_name}")
-        service["volumes"] = [_protect_mount(mount, writable) for mount in service.get("volumes", ())]
+        mounts = service.get("volumes", ())
+        if any(_is_writable_bind(mount) and mount["source"] in copies for mount in mounts):
+            service.setdefault("depends_on", {})[_COPIER] = {"condition": "service_completed_successfully"}
+        service["volumes"] = [_protect_mount(mount, copies) for mount in mounts]
+    if copies:
+        project["volumes"] |= {volume: {} for volume in copies.values()}
+        services[_COPIER] = _copier(services[SERVICE]["image"], copies)
     return project
 
 
@@ -83,16 +90,41 @@ def _is_data(mount: Definition) -> bool:
     return _DATA_PATH.match(target) is not None and not has_source_code
 
 
-def _writable_sources(application: Definition) -> set[str]:
-    """Returns the paths of the host that stay writable, because tests write caches and reports next to their source."""
-    mounts = filter(_is_writable_bind, application.get("volumes", ()))
-    return {mount["source"] for mount in mounts if not _is_data(mount)}
+def _name_copies(application: Definition) -> dict[str, str]:
+    """Returns the volume for the copy of each of the host's directories to which the tests may write."""
+    copies: dict[str, str] = {}
+    for mount in filter(_is_writable_bind, application.get("volumes", ())):
+        source = unescape(mount["source"])
+        is_directory = os.path.isdir(source) or not os.path.lexists(source)  # noqa: PTH112 - it never raises
+        if is_directory and not _is_data(mount):
+            copies.setdefault(mount["source"], f"{_COPIER}-{len(copies) + 1}")
+    return copies
 
 
-def _protect_mount(mount: Definition, writable: Collection[str]) -> Definition:
-    """Replaces a data directory of the host with an empty volume, and makes other bind mounts read-only."""
-    if not _is_writable_bind(mount) or mount["source"] in writable:
+def _copier(image: str, copies: Mapping[str, str]) -> Definition:
+    """Returns the service that copies the host's directories into their volumes, with their owners, and exits."""
+    mounts: list[Definition] = []
+    for source, volume in copies.items():
+        original = {"type": "bind", "source": source, "target": f"/source/{volume}", "read_only": True}
+        mounts.append(original | {"bind": {"create_host_path": True}})
+        mounts.append({"type": "volume", "source": volume, "target": f"/copy/{volume}"})
+    return {
+        "image": image,
+        "user": "root",
+        "entrypoint": ["cp", "--archive", "/source/.", "/copy"],
+        "network_mode": "none",
+        "healthcheck": {"disable": True},
+        "volumes": mounts,
+    }
+
+
+def _protect_mount(mount: Definition, copies: Mapping[str, str]) -> Definition:
+    """Replaces a writable bind mount with its copy, with an empty volume if it has data, or with a read-only one."""
+    if not _is_writable_bind(mount):
         return mount
+    if mount["source"] in copies:
+        volume = copies[mount["source"]]
+        return {"type": "volume", "source": volume, "target": mount["target"], "volume": {"nocopy": True}}
     if _is_data(mount) and not Path(unescape(mount["source"])).is_file():
         return {"type": "volume", "target": mount["target"]}
     return mount | {"read_only": True}

@@ -73,7 +73,7 @@ def read_stack(override: Path) -> Stack:
 
 def _read_file_names(override: Path) -> list[str]:
     # Most commands find no override, and should not wait for the import of the YAML parser.
-    from orrery.init.container import read_file
+    from plugin.images.container import read_file
     from runtime.yaml_nodes import LineError, Node, read_document
 
     try:

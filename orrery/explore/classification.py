@@ -15,10 +15,10 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from cluster.pipeline.faults.rule import DELAY_KINDS, OUTAGE, SILENCE, Rule
+from cluster.pipeline.log_entry import Role
 from orrery.explore.command_output import reports_failed_assertion
 from orrery.explore.error_matching import is_caused_by_fault, mentions_error_of, mentions_fault
 from orrery.explore.evidence import (
-    OVERWRITING_COMMANDS,
     Evidence,
     accumulates,
     find_faulted_position,
@@ -58,7 +58,6 @@ MAY_HAVE_SURFACED = "the error or the delay may have reached the test"
 DELETED_TWICE = "the key is deleted as intended, and only the retry's count of deleted keys differs"
 UNKNOWN_HANG = "the requests do not explain the hang"
 
-_KEY_DELETIONS = ("DEL", "UNLINK")
 _ELAPSED_TIME = re.compile(r"(?i)elapsed|duration|\btook\b|monotonic|perf_counter|\btime\(\)|total_seconds")
 
 
@@ -211,7 +210,7 @@ def _find_doubt_about_repetition(evidence: Evidence) -> str:
     """Returns the reason that a retry may be harmless although it has met its first attempt, or an empty string."""
     if _is_upset_by_pause(evidence):
         return PAUSED
-    return DELETED_TWICE if evidence.faulted.operation in _KEY_DELETIONS else ""
+    return DELETED_TWICE if hints_of(evidence.faulted).role == Role.DELETE else ""
 
 
 def _has_surfaced(evidence: Evidence, failure: Failure) -> bool:
@@ -246,7 +245,7 @@ def _may_be_fallback(evidence: Evidence, failure: Failure) -> bool:
     """Returns whether the application has logged the failure of a request that it may not need."""
     if evidence.is_half_done or evidence.is_lost_element:
         return False
-    is_dispensable = not is_attempted_write(evidence.usual) or evidence.usual.operation in OVERWRITING_COMMANDS
+    is_dispensable = not is_attempted_write(evidence.usual) or hints_of(evidence.usual).role == Role.OVERWRITE
     # In mere output, a log line cannot be told from the test's failure.
     may_be_handled = is_dispensable or not failure.errors
     return may_be_handled and _was_logged(evidence, failure)

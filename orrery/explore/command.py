@@ -13,7 +13,6 @@ from typing import Any
 
 from cluster.pipeline.faults.rule import KILL_KINDS
 from orrery.cli.cluster_arguments import add_cluster_arguments, add_http_argument
-from orrery.cli.command_parser import keep_abbreviations
 from orrery.container.application import INSIDE_VARIABLE, return_files_to_owner
 from orrery.container.exploration import explore_in_container
 from orrery.container.stack import OVERRIDE_FILE
@@ -21,6 +20,7 @@ from orrery.explore.explorer import Explorer
 from orrery.explore.interruptions.planning import CRASH, RACE
 from orrery.explore.methods import DEFAULT_FAULTS, FAULTS
 from orrery.explore.report.reporter import REPORT_OPTIONS, Reporter, add_report_arguments
+from orrery.explore.report.summary import HAS_FINDINGS, NOT_EXPLORED
 from orrery.explore.settings import Settings
 from orrery.explore.targets import validate_template
 from orrery.project.run import SIGNAL_BASE
@@ -31,7 +31,6 @@ from runtime.terminal import print_error
 JOBS_DEFAULT = 4
 """The default does not depend on the cores, because a job spends most of its time in delays and timeouts."""
 JOBS_MAX = 64
-NOT_EXPLORED = 2
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
@@ -41,7 +40,8 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     command.usage = "orrery explore [OPTION ...] -- COMMAND [ARGUMENT ...]"
     command.epilog = (
         "The cluster's options default to those in orrery.toml, and the profile to small. "
-        "The exit code is 0 without findings, 1 with findings, and 2 if the tests could not be explored."
+        "The exit code is 0 without findings, 1 with findings, 2 if the tests could not be explored, "
+        "and 3 if a part of the plan was left out."
     )
     command.add_argument(
         "--faults",
@@ -93,7 +93,6 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         metavar="SERVICE",
         help=f"run COMMAND in this compose service, in a temporary copy of the project with {OVERRIDE_FILE}",
     )
-    keep_abbreviations(command, "--check", "--c")
     add_report_arguments(command)
     add_cluster_arguments(command)
     add_http_argument(command)
@@ -171,7 +170,9 @@ def run(
         raise explorer.error
     if received:
         return SIGNAL_BASE + received[0]
-    return code or (0 if explorer.error is None else NOT_EXPLORED)
+    if explorer.error is not None and code != HAS_FINDINGS:
+        return NOT_EXPLORED
+    return code
 
 
 def _parse_kinds(text: str) -> list[str]:

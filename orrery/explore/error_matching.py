@@ -2,6 +2,7 @@
 
 import re
 
+from cluster.deployment.catalog import SERVICES
 from cluster.pipeline.faults.rule import DELAY_KINDS, DUPLICATE, SILENCE, STALE
 from cluster.pipeline.log_entry import LogEntry
 from orrery.explore.observation import ErrorText
@@ -33,20 +34,7 @@ _SERVER_ERROR = re.compile(
     r"(?i:status|response|http)[^\n0-9]{0,16}\b50[0234]\b|\b50[0234] = [^\n]{0,16}(?i:response)"
     r'|, got 50[0234] "[A-Z]'  # supertest
 )
-_SQL_SESSION_TEXT = re.compile(
-    r"(?:connection|cursor) already closed|InterfaceError: network error|SSL SYSCALL error|Connection terminated"
-    r"|is not queryable|conn closed|I/O error occurred while sending to the backend|Query read timeout"
-    r"|current transaction is aborted|commit unexpectedly resulted in rollback|PendingRollbackError"
-    r"|An error occurred in the current transaction"
-)
-"""The words of PostgreSQL's drivers and of ORMs for a failed connection or transaction, beyond `_TRANSPORT_TEXT`."""
-_SQLSTATE_MESSAGES = {
-    "23505": "duplicate key value violates unique constraint",
-    "40001": "could not serialize access",
-    "40P01": "deadlock detected",
-    "57P01": "terminating connection due to administrator command",
-}
-"""The log has only the SQLSTATE of PostgreSQL's errors, and most drivers print only the message."""
+_EXTERNAL_SERVERS = {protocol: spec.external for spec in SERVICES.values() for protocol in spec.endpoints}
 _NOT_ALPHANUMERIC = re.compile(r"[^a-z0-9\n]")
 
 
@@ -70,7 +58,8 @@ def mentions_fault(text: str, kind: str, faulted: LogEntry | None) -> bool:
         return False
     if _TRANSPORT_TEXT.search(text) or _SERVER_ERROR.search(text):
         return True
-    if faulted is not None and faulted.protocol == "postgres" and _SQL_SESSION_TEXT.search(text):
+    server = None if faulted is None else _EXTERNAL_SERVERS.get(faulted.protocol)
+    if server is not None and re.search(server.failure_pattern, text):
         return True
     if kind in _SLOW_KINDS:
         return _TIMEOUT_TEXT.search(text) is not None
@@ -84,8 +73,10 @@ def mentions_error_of(text: str, entry: LogEntry) -> bool:
     """Returns whether a text has the code, the message or the status of a request's error."""
     if _mentions_code(text, entry.code):
         return True
+    server = _EXTERNAL_SERVERS.get(entry.protocol)
+    known_message = None if server is None else server.error_messages.get(entry.code)
     # Redis clients remove the code from the start of the message.
-    message = _SQLSTATE_MESSAGES.get(entry.code) or entry.message.removeprefix(entry.code).strip()
+    message = known_message or entry.message.removeprefix(entry.code).strip()
     if len(message) >= DISTINCTIVE_MESSAGE_CHARACTERS_MIN and message in text:
         return True
     # A short message counts only as the complete text of an exception.

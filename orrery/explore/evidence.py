@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from cluster.pipeline.faults.rule import PARTIAL, SILENCE, Rule
-from cluster.pipeline.log_entry import LogEntry
+from cluster.pipeline.log_entry import LogEntry, Role
 from cluster.pipeline.outcomes import REJECTED
 from orrery.explore.observation import Observation
 from orrery.explore.planning import (
@@ -22,13 +22,11 @@ from orrery.explore.planning import (
     leaves_work_half_done,
     outlasts_expiry,
 )
-from orrery.explore.polls import POPS, is_poll
+from orrery.explore.polls import is_poll
 
 CLOCK_MARGIN_S = 0.05
 BACKOFF_FACTOR_MAX = 3
 """The largest factor by which a further attempt extends the time since a client's first attempt."""
-OVERWRITING_COMMANDS = frozenset({"SET", "SETEX", "PSETEX", "MSET", "HSET", "HMSET"})
-"""The Redis commands that replace a value, as a cache or a status does."""
 
 
 def find_faulted_position(rule: Rule, baseline: Observation) -> int | None:
@@ -73,7 +71,7 @@ class Evidence:
     @property
     def is_lost_element(self) -> bool:
         """Whether the lost response had the only copy of an element."""
-        return self._is_lost_result and self.faulted.operation in POPS
+        return self._is_lost_result and hints_of(self.faulted).role == Role.POP
 
     @cached_property
     def is_lost_claim(self) -> bool:
@@ -115,7 +113,7 @@ class Evidence:
         usual_counts = Counter(action_of(entry) for entry in self.baseline.requests if accumulates(entry))
         if counts - usual_counts:
             return True
-        if not hints_of(self.usual).is_in_transaction and self.usual.operation != "COMMIT":
+        if not hints_of(self.usual).is_in_transaction and hints_of(self.usual).role != Role.COMMIT:
             return False
         # The identity of a COMMIT consists of its transaction's writes.
         usual_writes = {action_of(entry) for entry in self.baseline.requests if is_applied_write(entry)}
@@ -225,7 +223,7 @@ class Evidence:
         return count
 
     def _repeats_write(self, entry: LogEntry) -> bool:
-        if self.faulted.operation == "COMMIT" and not set(entry.resources).isdisjoint(self.faulted.resources):
+        if hints_of(self.faulted).role == Role.COMMIT and not set(entry.resources).isdisjoint(self.faulted.resources):
             return is_attempted_write(entry)
         return self.was_retried and is_same_request(entry, self.faulted)
 

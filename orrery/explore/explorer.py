@@ -143,7 +143,7 @@ class Explorer:
 
     def _survey(self, job: Job) -> None:
         with self._changed:
-            for line in job.cluster.hosts_warning.splitlines():
+            for line in job.cluster.notices:
                 self._progress.line(line)
         has_fixed_port_base = self._settings.cluster_options.get("port_base") not in (None, "auto")
         extra_jobs_max = self._settings.jobs - 1

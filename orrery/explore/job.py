@@ -138,6 +138,7 @@ class Job:
             if connection is None:  # Otherwise the PytestProcess owns the process.
                 process.close()
         run.requests, run.hits = self.cluster.stop_recording()
+        run.has_lost_requests = self.cluster.has_lost_requests
         if code is None:
             run.failure = failure_of_hang(limit_s, run.output)
             run.status = "hang"

@@ -57,6 +57,8 @@ class JobCluster:
         self._nodes: list[NodeLog] = []
         """The logs that are being recorded. Empty between recordings."""
         self._entries: list[LogEntry] = []
+        self.has_lost_requests = False
+        """Whether a node has overwritten requests of the latest recording before they were read."""
         self._rule: Rule | None = None
         self._rule_id = ""
         """The ID under which the nodes have accepted `_rule`, or empty if no rule is in effect."""
@@ -71,8 +73,8 @@ class JobCluster:
         return self._controller.data_dir
 
     @property
-    def hosts_warning(self) -> str:
-        return self._controller.hosts_warning
+    def notices(self) -> list[str]:
+        return self._controller.notices
 
     @property
     def has_standard_ports(self) -> bool:
@@ -131,6 +133,7 @@ class JobCluster:
         """Records the requests from now on, and adds a rule unless it is empty or names a sender."""
         self._nodes = local_nodes(self.data_dir)
         self._entries = []
+        self.has_lost_requests = False
         for node in self._nodes:
             with suppress(Unreachable):  # A fixture may have killed it.
                 node.skip(_LEASE)
@@ -256,6 +259,7 @@ class JobCluster:
                     has_room = len(self._entries) < REQUESTS_MAX
                     if entry.time >= self._record_from_wall_s and (entry.fault or has_room):
                         self._entries.append(entry)
+                self.has_lost_requests |= node.overwritten > 0
         self._last_read_s = time.monotonic()
 
     def _with_log(self, error: OperatorError) -> OperatorError:

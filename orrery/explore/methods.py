@@ -42,6 +42,8 @@ def list_omissions(target: Target, run: Observation, other: Observation | None, 
     reasons = list_unexplored_calls(run, settings)
     if len(run.requests) >= REQUESTS_MAX:
         reasons.append(f"only its first {REQUESTS_MAX:,} requests were recorded")
+    elif run.has_lost_requests:
+        reasons.append("it sends requests faster than the request log can be read")
     if other is not None:  # Without it, generated names count as distinct resources.
         operations = ", ".join(list_truncated_operations(run, other))
         if operations:

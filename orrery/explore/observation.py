@@ -92,6 +92,8 @@ class Observation:
     """The errors that have ended the threads that the application has started itself."""
     requests: list[LogEntry] = field(default_factory=list)
     """The requests of the test's body, in the order of their arrival."""
+    has_lost_requests: bool = False
+    """Whether a node has overwritten some of the requests, which `requests` then lacks."""
     own_requests: frozenset[int] = frozenset()
     """The positions in `requests` of those that the test's code sent directly through a client library."""
     direct_requests: frozenset[int] = frozenset()

@@ -17,7 +17,7 @@ from cluster.pipeline.faults.rule import (
     SILENCE,
     escape_resource,
 )
-from cluster.pipeline.log_entry import FaultHints, LogEntry
+from cluster.pipeline.log_entry import FaultHints, LogEntry, Role
 from cluster.pipeline.request_pattern import RequestPattern
 from orrery.explore.names import NamePatterns, without_numbers
 from orrery.explore.observation import Caller, Observation
@@ -43,8 +43,7 @@ _CONNECTION_KINDS = frozenset({DROP_REQUEST, DROP_RESPONSE, *UNLIMITED_KINDS})
 """The faults that end with the loss of the connection."""
 _CALLER_KINDS = frozenset({"partial", "stale"})
 """The faults that a correct client library passes on to its caller."""
-ACKNOWLEDGEMENTS = frozenset({"OffsetCommit", "DeleteMessage", "DeleteMessageBatch", "XACK"})
-_SCRIPT_OPERATIONS = frozenset({"EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO", "FCALL", "FCALL_RO"})
+_SCRIPT_ROLES = (Role.SCRIPT, Role.READ_ONLY_SCRIPT)
 _NO_HINTS = FaultHints(kinds=[], worthwhile_kinds=[], is_applied=False, is_idempotent=True, expiry_s=0.0)
 
 
@@ -186,7 +185,7 @@ def _find_senders_of_shared_scripts(run: Observation, positions: Sequence[int]) 
     outer_functions = defaultdict[str, set[str]](set)
     for position in positions:
         caller = run.callers.get(position)
-        if caller is not None and run.requests[position].operation in _SCRIPT_OPERATIONS:
+        if caller is not None and hints_of(run.requests[position]).role in _SCRIPT_ROLES:
             scripts[position] = caller
             outer_functions[caller.function].add(caller.outer_function)
     runs_by_script = defaultdict[tuple[str, ...], dict[int, str]](dict)
@@ -262,7 +261,7 @@ def leaves_work_half_done(entry: LogEntry, earlier: Sequence[LogEntry]) -> bool:
     if not is_attempted_write(entry):
         return False
     writes = filter(is_applied_write, earlier)
-    return any(write.protocol != entry.protocol or write.operation in ACKNOWLEDGEMENTS for write in writes)
+    return any(write.protocol != entry.protocol or hints_of(write).role == Role.ACKNOWLEDGE for write in writes)
 
 
 def _choose_stage(run: Observation, position: int, kind: str, wait_s: float) -> Stage:
@@ -353,7 +352,7 @@ def find_requests_in_test_transactions(requests: Sequence[LogEntry]) -> set[int]
             open_transactions.pop(entry.connection, None)
     rolled_back: set[int] = set()
     for positions in open_transactions.values():
-        began_before_body = requests[positions[0]].operation != "BEGIN"
+        began_before_body = hints_of(requests[positions[0]]).role != Role.BEGIN
         has_write = any(requests[position].access == "write" for position in positions)
         if began_before_body or has_write:
             rolled_back.update(positions)

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from itertools import pairwise
 
-from cluster.pipeline.log_entry import LogEntry
+from cluster.pipeline.log_entry import LogEntry, Role
 from orrery.explore.interruptions.points import find_positions
 from orrery.explore.observation import Observation
 from orrery.explore.planning import action_of, hints_of, is_same_request, is_significant
@@ -14,13 +14,8 @@ POLLS_MIN = 3
 IDLE_POLLS_MIN = 2
 """The number of requests without work that distinguishes a poll from a retry, or from a loop over data."""
 POLL_INTERVAL_S_MIN = 0.05
-POPS = frozenset(
-    {"BLMPOP", "BLPOP", "BRPOP", "BZMPOP", "BZPOPMAX", "BZPOPMIN"}
-    | {"GETDEL", "LMPOP", "LPOP", "RPOP", "SPOP", "ZMPOP", "ZPOPMAX", "ZPOPMIN"}
-)
-"""The Redis commands whose response has the only copy of an element."""
-_CLAIMING_STATEMENTS = frozenset({"SELECT", "UPDATE"})
-_CLAIMING_OPERATIONS = _CLAIMING_STATEMENTS | {"CALL", "COMMIT", "EVAL", "EVALSHA", "EXEC", "FCALL", "UpdateItem"}
+_CLAIMING_STATEMENTS = frozenset({Role.QUERY, Role.UPDATE})
+_CLAIMING_OPERATIONS = _CLAIMING_STATEMENTS | {Role.CLAIM, Role.COMMIT, Role.SCRIPT}
 """The operations that can claim a job, and that the log can show as writes although they have found none."""
 
 
@@ -43,12 +38,12 @@ def is_poll(faulted: LogEntry, run: Observation, usual: LogEntry, baseline: Obse
     equal = _list_applied(faulted, run.requests)
     added_count = len(equal) - len(_list_applied(usual, baseline.requests))
     idle_count = _count_empty(equal)
-    if usual.operation in _CLAIMING_OPERATIONS:
+    if hints_of(usual).role in _CLAIMING_OPERATIONS:
         idle_count = max(idle_count, _count_pauses(equal))
     if added_count >= IDLE_POLLS_MIN and idle_count >= IDLE_POLLS_MIN:
         return True
     loops = [_list_applied(usual, loop) for loop in _find_loops(baseline)]
-    if usual.operation not in _CLAIMING_STATEMENTS:
+    if hints_of(usual).role not in _CLAIMING_STATEMENTS:
         return any(_count_empty(loop) >= IDLE_POLLS_MIN for loop in loops)
     # The log lacks the number of rows that a statement has changed, but an idle worker pauses.
     paced_loops = [loop for loop in loops if _count_pauses(loop) >= IDLE_POLLS_MIN]

@@ -1,7 +1,7 @@
 """Gives each further job a loopback interface of its own, so that clusters with fixed ports can run in parallel.
 
-On Linux, a thread can have its own network namespace, which its processes inherit. The first job stays in the host's
-network, and runs the tests that need other hosts or other local servers.
+On Linux, a thread can have its own network namespace, which its processes inherit. The first job reaches the host's
+servers, and runs the tests that need other hosts or other local servers.
 """
 
 from collections.abc import Mapping
@@ -9,12 +9,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from orrery.addresses.namespaces import acquire_privilege, enter_network_namespace
 from orrery.explore.observation import Target
 from orrery.explore.reruns import Runner, run_baseline
 from orrery.explore.settings import Settings
 from orrery.project.binding import find_project
+from orrery.testing.namespaces import acquire_privilege, enter_network_namespace
 from plugin.errors import OperatorError
+from plugin.local.discovery import locate
 
 
 class PrivateNetworks:
@@ -23,8 +24,11 @@ class PrivateNetworks:
     def __init__(self, settings: Settings) -> None:
         """Must be called while the process has only one thread."""
         self._settings = settings
-        is_needed = settings.jobs > 1 and _has_fixed_ports(settings.cluster_options)
-        self.is_enabled = is_needed and acquire_privilege(enter_network_namespace)
+        has_fixed_ports = _has_fixed_ports(settings.cluster_options)
+        # Any job also needs the privilege if another server has one of the ports, or a development cluster is running.
+        needs_privilege = has_fixed_ports or Path(locate().data_dir).exists()
+        has_privilege = needs_privilege and acquire_privilege(enter_network_namespace)
+        self.is_enabled = has_privilege and has_fixed_ports and settings.jobs > 1
         self._passes: dict[str, bool] = {}
         """Whether each test that has been tried passes in a private network."""
 

@@ -14,6 +14,7 @@ from typing import Protocol
 
 import msgspec
 
+from cluster.deployment.catalog import protocols_with
 from cluster.pipeline.faults.rule import Rule
 from orrery.explore.channel import Message, PluginConnection, PluginListener
 from orrery.explore.command_output import failure_of_command, failure_of_hang
@@ -34,8 +35,6 @@ CLOCK_DIFFERENCE_S_MAX = 3600
 """The largest plausible age of an origin at the end of a test. A larger one means that the test fakes the clock."""
 
 _ADVICE = "fix that, or give `orrery explore` only the pytest command"
-_SDK_PROTOCOLS = frozenset({"dynamodb", "sns", "sqs"})
-"""The protocols that only a client library sends. Applications call the others, and presigned URLs, with plain HTTP."""
 
 
 class Sender(msgspec.Struct, array_like=True):
@@ -269,6 +268,7 @@ class PytestProcess:
         for origin in origins:
             origin.time += offset_s
         run.requests, run.hits = self._cluster.stop_recording()
+        run.has_lost_requests = self._cluster.has_lost_requests
         has_real_clock = all(abs(run.ended - origin.time) < CLOCK_DIFFERENCE_S_MAX for origin in origins)
         if has_real_clock:
             attribute_requests(run, origins)
@@ -393,7 +393,7 @@ def attribute_requests(run: Observation, origins: Sequence[Origin]) -> None:
         sender = port_changes[earlier_count - 1].sender
         if sender.is_own:
             own.add(position)
-        if sender.is_direct and (sender.is_own or entry.protocol in _SDK_PROTOCOLS):
+        if sender.is_direct and (sender.is_own or entry.protocol in protocols_with("sdk-only")):
             direct.add(position)
         if sender.function:
             run.callers[position] = Caller(sender.function, sender.location, sender.outer_function)

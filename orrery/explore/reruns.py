@@ -6,8 +6,9 @@ from typing import Any, Protocol
 
 import msgspec
 
+from cluster.deployment.catalog import protocols_with
 from cluster.pipeline.faults.rule import DELAY, DROP_RESPONSE, SILENCE, Rule
-from cluster.pipeline.log_entry import LogEntry
+from cluster.pipeline.log_entry import LogEntry, Role
 from cluster.pipeline.outcomes import RECEIVED
 from orrery.explore.classification import (
     FAILS_WHEN_DELAYED,
@@ -23,7 +24,6 @@ from orrery.explore.job_cluster import JobCluster
 from orrery.explore.names import without_generated_parts
 from orrery.explore.observation import Observation, Target
 from orrery.explore.planning import format_rule, hints_of, is_significant
-from orrery.explore.polls import POPS
 from orrery.explore.results import FINDING_OUTCOMES, Rerun
 from orrery.explore.settings import Settings
 from orrery.explore.trial import Trial
@@ -39,9 +39,6 @@ SENDER_RETRIES_MAX = 2
 """The number of further runs after a rule has missed the function that it names."""
 PAUSE_MARGIN_S_MAX = 1.0
 """The longest time by which a control run's delay exceeds a pause. A deadline in whole seconds varies by as much."""
-
-_PROTOCOLS_WITH_SHORT_TIMEOUTS = frozenset({"postgres", "redis"})
-"""The protocols whose clients by default either give up within seconds, or never."""
 
 
 class Runner(Protocol):
@@ -110,7 +107,7 @@ def _choose_patience_s(settings: Settings, baseline: Baseline, rule: Rule) -> fl
     """Returns the time by which a run may exceed its normal time and the delay, before it counts as a hang."""
     if _loses_awaited_element(baseline, rule):
         return settings.hang_after_s * KNOWN_HANG_FACTOR
-    may_time_out_late = rule.pattern.protocol not in _PROTOCOLS_WITH_SHORT_TIMEOUTS
+    may_time_out_late = rule.pattern.protocol not in protocols_with("short-timeouts")
     if rule.kind == SILENCE and may_time_out_late and has_time_limit(rule, baseline.run):
         return settings.hang_after_s * SILENCE_FACTOR
     return settings.hang_after_s
@@ -122,7 +119,7 @@ def _loses_awaited_element(baseline: Baseline, rule: Rule) -> bool:
     if position is None or rule.kind != DROP_RESPONSE:
         return False
     entry = baseline.run.requests[position]
-    return entry.operation in POPS and hints_of(entry).block_s == 0 and accumulates(entry)
+    return hints_of(entry).role == Role.POP and hints_of(entry).block_s == 0 and accumulates(entry)
 
 
 def _run_with_skipped_delay(

@@ -58,6 +58,8 @@ class Survey:
         suite.output += report.output
         is_log_complete = len(suite.requests) < REQUESTS_MAX
         logged_until = math.inf if is_log_complete else suite.requests[-1].time
+        if suite.has_lost_requests:
+            logged_until = -math.inf
         tests = [(test.target, run_in_suite(test, suite, logged_until)) for test in report.tests.values()]
         known_runs = [run for _, run in tests if run is not None]
         has_failure = any(run.failure for run in known_runs)

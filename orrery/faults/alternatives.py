@@ -1,34 +1,14 @@
 """The operations that common clients send under another name than that of their method, so that a rule misses them."""
 
-from typing import NamedTuple
-
+from cluster.deployment.catalog import import_service_module, services_with_module
 from cluster.pipeline.request_pattern import RequestPattern
+from plugin.alternatives import Alternative
 
-
-class Alternative(NamedTuple):
-    """An operation that a client sends in place of `expected`."""
-
-    protocol: str
-    expected: str
-    sent: str
-    client: str
-    pattern: str = ""
-    """A pattern that matches both operations, if there is one."""
-
-
-ALTERNATIVES = (
-    Alternative("redis", "INCR", "INCRBY", "redis-py's incr()", "INCR*"),
-    Alternative("redis", "DECR", "DECRBY", "redis-py's decr()", "DECR*"),
-    Alternative("redis", "EVAL", "EVALSHA", "a registered script of most clients", "EVAL*"),
-    Alternative("redis", "SET", "SETEX", "Spring's set() with a timeout", "SET*"),
-    Alternative("redis", "HSET", "HMSET", "Spring's putAll()", "H*SET"),
-    Alternative("redis", "EXPIRE", "PEXPIRE", "Spring's expire()", "*EXPIRE"),
-    Alternative("redis", "DEL", "UNLINK", "StackExchange.Redis's KeyDelete()"),
-    Alternative("s3", "ListObjects", "ListObjectsV2", "`aws s3 ls`", "ListObjects*"),
-    Alternative("s3", "ListObjectsV2", "ListObjects", "boto3's Bucket.objects", "ListObjects*"),
-    Alternative("sqs", "DeleteMessage", "DeleteMessageBatch", "Spring Cloud AWS's listener", "DeleteMessage*"),
-    Alternative("ses", "SendEmail", "SendRawEmail", "django-ses", "Send*Email"),
-)
+ALTERNATIVES: list[Alternative] = [
+    alternative
+    for service in services_with_module("operations.alternatives")
+    for alternative in import_service_module(service, "operations.alternatives").ALTERNATIVES
+]
 
 
 def describe_missed_alternatives(pattern: RequestPattern) -> list[str]:

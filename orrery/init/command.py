@@ -7,8 +7,7 @@ from pathlib import Path
 
 from orrery.container.stack import OVERRIDE_FILE
 from orrery.init.compose_program import COMPOSE_FILES, load_project_files
-from orrery.init.database_choice import keep_database_choice
-from orrery.init.draft import Replacement, to_template, to_templates
+from orrery.init.draft import ProjectDraft, to_template, to_templates
 from orrery.init.hosts import add_host_names
 from orrery.init.override_command import write_override
 from orrery.init.plan import make_plan
@@ -66,7 +65,6 @@ def run(compose_files: list[str], override: bool, prints: bool) -> int:
     if compose_files:
         project = load_project_files(compose_files, os.environ)
         plan = make_plan(project, os.environ)
-        keep_database_choice(plan.total, is_for_tests=project.is_workflow)
         add_host_names(plan, project)
         report = "\n".join(map(escape_unprintable, report_lines(project, plan)))
         if not plan.total.services:
@@ -102,7 +100,7 @@ def run(compose_files: list[str], override: bool, prints: bool) -> int:
     return 0
 
 
-def format_project(total: Replacement) -> str:
+def format_project(total: ProjectDraft) -> str:
     """Returns the text of the project file, with paths relative to the working directory."""
     ports = {name: _port_setting(numbers) for name, numbers in total.ports.items()}
     options = {"services": total.services, "profile": total.profile, "dev": True, "ports": ports or "standard"}

@@ -14,10 +14,10 @@ from difflib import get_close_matches
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
-from orrery.init.container import Build, ComposeProject, Container, Variable, read_file
 from orrery.init.workflow import is_workflow, translate_workflow
 from orrery.project.env_file import interpolate, parse_raw_env_file, read_env_file
 from plugin.errors import OperatorError
+from plugin.images.container import Build, ComposeProject, Container, Variable, read_file
 from runtime.yaml_nodes import LineError, Node, read_document
 
 FILES_MAX = 64
@@ -185,7 +185,7 @@ class _ComposeFile:
 
     @contextmanager
     def _report_error(self) -> Iterator[None]:
-        """Turns an error into a task of the report. Release 0.5 accepted any value of the keys that it did not read."""
+        """Turns an error into a task of the report."""
         try:
             yield
         except OperatorError as error:
@@ -198,6 +198,8 @@ class _ComposeFile:
         for section in ("secrets", "configs"):
             with self._report_error():
                 self._collect_sources(section)
+        with self._report_error():
+            self._collect_networks()
         services = self._definitions.services
         for name, node in self._services.items():
             if node.tag in _REMOVES_EARLIER:
@@ -209,6 +211,12 @@ class _ComposeFile:
         sources = self._mapping(self._sections.get(section, Node(1, None)), f"`{section}`")
         for name, node in sources.items():
             self._definitions.sources[section, name] = _Definition(self, self._mapping(node, f"`{name}`"))
+
+    def _collect_networks(self) -> None:
+        networks = self._mapping(self._sections.get("networks", Node(1, None)), "`networks`")
+        for name, node in networks.items():
+            if self._field(node, "internal").lower() == "true":
+                self._project.internal_networks.add(name)
 
     def _include(self, fields: Mapping[str, Node]) -> None:
         """Collects another project, which has its own directory and default variables."""
@@ -309,9 +317,12 @@ class _ComposeFile:
             target, source = self._volume(volume)
             container.mounts.pop(target, None)
             container.opaque_mounts.pop(target, None)
-            if isinstance(source, str):
+            if source is None:
+                if target and self._field(volume, "type") in ("", "volume"):
+                    container.anonymous_volumes.append(target)
+            elif isinstance(source, str):
                 container.opaque_mounts[target] = f"volume {source}"
-            elif source is not None:
+            else:
                 container.mounts[target] = source
                 container.mounts_project |= os.path.relpath(source, self._directory) in _PROJECT_PATHS
         for secret in self._list(fields.get("secrets"), "`secrets`"):
@@ -447,7 +458,7 @@ class _ComposeFile:
             target, _, _ = target_and_mode.partition(":")
             is_bind = source.startswith((".", "/", "~"))
         if not source or not target:
-            return target.rstrip("/"), None
+            return (target or source).rstrip("/"), None
         if not is_bind:
             return target.rstrip("/"), source
         return target.rstrip("/"), self._directory / os.path.expanduser(source)  # noqa: PTH111 - it never raises

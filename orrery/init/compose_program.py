@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from orrery.init.compose import read_compose, read_resolved
-from orrery.init.container import ComposeProject
 from orrery.init.dockerfile import resolve_build
 from orrery.init.ownership import mark_application_images
 from orrery.project.env_file import read_dotenv
 from plugin.errors import OperatorError
+from plugin.images.container import ComposeProject
 
 COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 OVERRIDE_FILES = (
@@ -24,16 +24,7 @@ _PROGRAMS = (("docker", "compose"), ("docker-compose",))
 
 def load_project_files(names: Sequence[str], environment: Mapping[str, str]) -> ComposeProject:
     """Returns the project for the values of `--from`, with its Dockerfiles resolved. Raises OperatorError."""
-    given = [Path(name) for name in names]
-    paths = find_files(names, environment)
-    try:
-        project = _load(paths, environment)
-    except OperatorError as error:
-        has_default_files = paths != given and paths[0] == given[0]
-        if not has_default_files:
-            raise
-        project = _load(given, environment)  # Release 0.5 read only the given file.
-        project.problems.append(f"{error}; only {given[0]} was read")
+    project = _load(find_files(names, environment), environment)
     if not project.containers:
         raise OperatorError(f"{project.paths[0]} defines no services", code=2)
     project.problems = list(dict.fromkeys(project.problems))

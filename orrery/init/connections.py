@@ -1,36 +1,35 @@
-"""Connects the containers that remain to the replaced ones: an application gets local addresses and its logins."""
+"""Connects the containers that remain to the replaced ones: an application gets their addresses and its logins."""
 
 import os
 import re
 from pathlib import Path
 
 from cluster.deployment.catalog import service_name
-from orrery.init import postgres
-from orrery.init.applications import (
+from orrery.init.draft import LOGIN_SETTINGS, REGION_VARIABLES, Plan
+from orrery.init.images import DATABASES, SUPPORTS, database_of
+from orrery.init.local_addresses import convert_local_addresses, served_ports
+from orrery.init.mounted_files import find_host_names
+from orrery.init.private_values import SECRET_NAME
+from orrery.init.routes import DOCKER_HOST, find_used, with_mounted_variables
+from orrery.project.file import CREATE_KEYS, KEYS
+from orrery.project.templates import is_variable_name
+from plugin.client_variables import without_redirections
+from plugin.images.applications import (
     LOCAL_HOST,
     ForeignPortError,
+    conventional_port_variable,
     find_port_variables,
     has_address,
     is_port_of,
     may_have_address,
     rewrite_addresses,
 )
-from orrery.init.container import ComposeProject, Container
-from orrery.init.draft import Plan, Replacement, Task, reference
-from orrery.init.mounted_files import find_host_names
-from orrery.init.notifications import PRIVILEGED_PORTS
-from orrery.init.postgres_clients import convert_variables
-from orrery.init.private_values import SECRET_NAME
-from orrery.init.routes import DOCKER_HOST, find_used, with_mounted_variables
-from orrery.project.file import CREATE_KEYS, KEYS
-from orrery.project.inherited import without_redirections
-from orrery.project.templates import is_variable_name
+from plugin.images.container import ComposeProject, Container
+from plugin.images.replacement import HOST_REFERENCE, Replacement, Task, port_reference, reference
+from plugin.images.support import REGIONAL_APIS
 
 Servers = list[tuple[Container, Replacement]]
-_LOGIN_SETTINGS = ("cache.password", "aws.root_access_key", "aws.root_secret_key")
 _LOCAL_ADDRESS = re.compile(r"\blocalhost\b|127\.0\.0\.1")
-_LOGIN_OR_PORT = re.compile("(?:REDIS|SMTP)_(?:PORT|USER|USERNAME|PASS|PASSWORD)|PG(?:USER|DATABASE)")
-"""Matches the variables that `orrery run` does not inherit, although they are not addresses."""
 
 
 def is_accepted_in_env(name: str) -> bool:
@@ -153,23 +152,23 @@ def _report_other_variables(plan: Plan, project: ComposeProject, on_host: list[C
 def _convert_application(plan: Plan, project: ComposeProject, client: Container, servers: Servers) -> None:
     published = plan.published_ports(project)
     services = [service_name(service) for service in plan.total.services]
-    converted: dict[str, str] = {}
+    converted = _convert_host_addresses(plan, project, client)
     for server, part in servers:
-        if postgres.SERVICE in part.services:
-            converted |= convert_variables(client, server, part)
-    logins = [plan.total.settings.get(setting) for setting in _LOGIN_SETTINGS]
+        if database := database_of(part):
+            converted |= database.convert_variables(client, server, part)
+    logins = [plan.total.settings.get(setting) for setting in LOGIN_SETTINGS]
+    serves_aws = not REGIONAL_APIS.isdisjoint(plan.total.services)
     notes = []
     for name, value in client.environment.items():
         is_withheld = not without_redirections({name: value}, services)
         is_login = SECRET_NAME.search(name) and value in logins and not (is_withheld and name.startswith("AWS_"))
+        is_region = name in REGION_VARIABLES and value and serves_aws
         is_local = (client.uses_host_network or client.network_of) and _LOCAL_ADDRESS.search(value)
         if name in converted:
-            if converted[name] == plan.total.settings.get(postgres.PASSWORD) and SECRET_NAME.search(name):
-                converted[name] = reference("PGPASSWORD")
-            notes.append(_copy_variable(plan, client, name, converted[name]))
+            notes.append(_copy_variable(plan, client, name, _refer_to_password(plan, name, converted[name])))
         elif DOCKER_HOST.search(value):
             notes.append(_copy_variable(plan, client, name, DOCKER_HOST.sub(LOCAL_HOST, value)))
-        elif is_login or (is_withheld and is_local):
+        elif is_login or is_region or (is_withheld and is_local):
             notes.append(_copy_variable(plan, client, name, value))
         else:
             if not client.uses_host_network:  # Otherwise it cannot resolve the containers' names.
@@ -179,17 +178,43 @@ def _convert_application(plan: Plan, project: ComposeProject, client: Container,
     plan.total.notes += [Task(note) for note in dict.fromkeys(notes) if note and note not in plan.total.notes]
 
 
+def _refer_to_password(plan: Plan, name: str, value: str) -> str:
+    """Returns a reference to the cluster's variable in place of a database's password, and otherwise `value`."""
+    for database in DATABASES:
+        if value == plan.total.settings.get(database.password_setting) and SECRET_NAME.search(name):
+            return reference(database.password_variable)
+    return value
+
+
+def _convert_host_addresses(plan: Plan, project: ComposeProject, client: Container) -> dict[str, str]:
+    """Converts the variables with which a container reaches a replaced server through a port of this machine."""
+    variables = {}
+    for name, value in client.environment.items():
+        is_own_address = _LOCAL_ADDRESS.search(value) and not (client.uses_host_network or client.network_of)
+        if not is_own_address:
+            variables[name] = DOCKER_HOST.sub(LOCAL_HOST, value)
+    return convert_local_addresses(variables, served_ports(plan, project))
+
+
 def _belongs_to_copied_host(plan: Plan, client: Container, name: str) -> bool:
-    if not _LOGIN_OR_PORT.fullmatch(name) or not client.environment[name]:
-        return False
-    prefix = "PG" if name.startswith("PG") else f"{name.partition('_')[0]}_"
-    host = client.environment.get(f"{prefix}HOST", "")
-    return client.uses_host_network or (host in plan.replaced and not name.endswith("PORT"))
+    for support in SUPPORTS:
+        for host_variable, pattern in support.login_variables.items():
+            if re.fullmatch(pattern, name) and client.environment[name]:
+                host = client.environment.get(host_variable, "")
+                return client.uses_host_network or (host in plan.replaced and not name.endswith("PORT"))
+    return False
 
 
 def _convert_address(plan: Plan, client: Container, name: str, servers: Servers, published: set[int]) -> str:
     """Copies a variable to `[env]` if it has the address of a replaced server. Returns a note or an empty string."""
     value = client.environment[name]
+    for server, part in servers:
+        is_host = value in server.host_names and has_address(name, value, server)
+        if is_host and (ports := _find_own_ports(client, name, part)):
+            notes = [
+                _copy_variable(plan, client, each, text) for each, text in ({name: HOST_REFERENCE} | ports).items()
+            ]
+            return next(filter(None, notes), "")
     try:
         local = rewrite_addresses(name, value, servers, published)
         note = "" if local == value else _copy_variable(plan, client, name, local)
@@ -197,8 +222,8 @@ def _convert_address(plan: Plan, client: Container, name: str, servers: Servers,
         note = f"{name} is not copied, because {error}; set it in [env] from a variable of `orrery env`"
     if name in plan.total.environment:
         for server, part in servers:
-            if value in server.host_names:  # The value is a bare host, so another variable may have the port.
-                note = _copy_port(plan, client, name, find_port_variables(client, part)) or note
+            if value in server.host_names:  # The value is a bare host, without a variable for its port.
+                note = _add_port_variable(plan, client, name, part) or note
     elif not note:
         for server, _ in servers:
             if may_have_address(name, value, server):
@@ -219,16 +244,23 @@ def _copy_variable(plan: Plan, client: Container, name: str, local: str) -> str:
     return ""
 
 
-def _copy_port(plan: Plan, client: Container, host: str, candidates: list[str]) -> str:
-    """Adds the variable with the port of a copied host to `[env]`. Returns a note or an empty string."""
-    ports = [name for name in candidates if is_variable_name(name) and is_port_of(host, name)]
-    for name in ports:
-        plan.total.environment.setdefault(name, client.environment[name])
-        plan.origins.setdefault(name, client)
-    if candidates and not ports:
+def _find_own_ports(client: Container, host: str, part: Replacement) -> dict[str, str]:
+    """Returns the variables that have the port of the variable `host`, each with the reference that replaces it."""
+    references = {str(number): port_reference(name) for name, number in part.container_ports.items()}
+    names = [name for name in find_port_variables(client, part) if is_port_of(host, name)]
+    return {name: references[client.environment[name]] for name in names}
+
+
+def _add_port_variable(plan: Plan, client: Container, host: str, part: Replacement) -> str:
+    """Adds the usual port variable of a copied host that has none. Returns a note or an empty string.
+
+    Most applications read it, and otherwise use the default port, which may belong to another cluster.
+    """
+    if candidates := find_port_variables(client, part):
         return f"{host} is copied without a port; if that is in {' or '.join(candidates)}, set it in [env]"
-    for name in ports:
-        port = int(client.environment[name])
-        if port in PRIVILEGED_PORTS:
-            return f"{name} is {port}, on which usually only root can listen; use another port in [env] and in `ports`"
+    name = conventional_port_variable(host)
+    first_port, *other_ports = part.container_ports
+    is_unambiguous = not other_ports or any(re.fullmatch(each.first_port_hosts, host) for each in SUPPORTS)
+    if name and is_unambiguous and name not in client.environment and name not in plan.total.environment:
+        return _copy_variable(plan, client, name, port_reference(first_port))
     return ""

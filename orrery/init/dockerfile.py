@@ -8,10 +8,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
 
-from orrery.init.container import Build, Container, read_file
-from orrery.init.images import image_name, is_known_server
+from orrery.init.images import is_known_server
 from orrery.project.env_file import interpolate
 from plugin.errors import OperatorError
+from plugin.images.container import Build, Container, read_file
 
 _INSTRUCTION = re.compile(r"^[ \t]*+([A-Za-z]++)[ \t]++(.*+)", re.MULTILINE)
 _COMMENT = re.compile(r"^[ \t]*+#.*+\n", re.MULTILINE)
@@ -56,7 +56,7 @@ def resolve_build(container: Container) -> Container:
     for package, version in _CATCHER_PACKAGE.findall(" ".join(stage.steps)):
         if package == program:
             return replace(resolved, image=f"{package}:{version or 'latest'}")
-    if image_name(resolved) in _PROXIES:
+    if resolved.image_name in _PROXIES:
         return replace(container, base_image=stage.image)
     if not is_known_server(resolved):
         return container

@@ -1,30 +1,35 @@
-"""Replaces LocalStack and the emulators that follow its conventions."""
+"""Replaces LocalStack and the emulators that follow its conventions. Each stands for several services."""
 
 import os
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
 
-from orrery.init.container import Container, read_file
-from orrery.init.draft import NotReplaceable, Replacement, Task, listed_origins
-from orrery.project.inherited import without_redirections
+from cluster.deployment.catalog import SERVICES, service_name
+from orrery.init.aws_commands import convert_aws_command
+from orrery.init.draft import REGION_VARIABLES
 from orrery.project.init_scripts import FILES_MAX, LEGACY_FOLDER, MOUNT_POINTS, SUFFIXES, is_script_entry
+from plugin.client_variables import without_redirections
 from plugin.errors import OperatorError
+from plugin.images.container import Container, read_file
+from plugin.images.replacement import (
+    HOST_REFERENCE,
+    NotReplaceable,
+    ProjectPart,
+    Replacement,
+    Task,
+    listed_origins,
+    port_reference,
+)
+from plugin.images.support import AWS_APIS, Image, ImageSupport
 
 DEFAULT_APIS = ("s3", "sqs", "dynamodb", "sns")
-_SERVICES = {
-    "s3": "s3",
-    "sqs": "sqs",
-    "dynamodb": "dynamodb",
-    "dynamodbstreams": "dynamodb",
-    "scheduler": "scheduler",
-    "sns": "sns",
-    "ses": "ses",
-    "sesv2": "ses",
-}
-"""The service that provides each AWS API."""
+_SERVICES = {api: api for api in AWS_APIS if service_name(api) in SERVICES}
+"""The service that provides each AWS API, by the name that it has in a project file."""
+_SERVICES |= {alias: api for spec in SERVICES.values() for alias, api in spec.aws_api_aliases.items()}
 _OTHER_COMMANDS = ("sts", "s3api", "configure")
 _LEGACY_PORTS = (4569, 4572, 4575, 4576, 4579)
 """The ports of DynamoDB, S3, SNS, SQS and SES before LocalStack 0.11."""
@@ -42,7 +47,7 @@ _AWS_COMMAND = re.compile(
 )
 
 
-def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
+def _replace_emulator(container: Container, port: int = 4566) -> Replacement:
     """Returns the replacement of an emulator that serves all AWS APIs on one port. Raises NotReplaceable."""
     variables = container.environment
     services_text = variables.get("SERVICES") or variables.get("LOCALSTACK_SERVICES", "")
@@ -77,7 +82,7 @@ def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
     _copy_variables({name: value for name, value in variables.items() if name in read_names}, port, result)
     for name in ("AWS_DEFAULT_REGION", "AWS_REGION", "DEFAULT_REGION", "FLOCI_DEFAULT_REGION"):
         if region := variables.get(name):
-            result.environment |= {"AWS_REGION": region, "AWS_DEFAULT_REGION": region}
+            result.environment |= dict.fromkeys(REGION_VARIABLES, region)
             break
     return result
 
@@ -130,8 +135,7 @@ def _copy_variables(variables: Mapping[str, str], port: int, into: Replacement) 
         elif name in _SET_FOR_SCRIPTS:
             continue
         elif re.fullmatch(rf"http://[\w.-]+:{port}/?", value):
-            host_port = next(iter(into.ports["aws"]), port)
-            into.environment[name] = f"http://localhost:{host_port}"
+            into.environment[name] = f"http://{HOST_REFERENCE}:{port_reference('aws')}"
         else:
             into.notes.append(f"{name} is not copied, because it could send clients to another server or account")
 
@@ -174,3 +178,21 @@ def _list_scripts(folder: Path) -> list[Path]:
     """Returns the files that run, or that a script may source."""
     files = islice(folder.rglob("*"), FILES_MAX)
     return sorted(file for file in files if file.name.endswith((*SUFFIXES, ".bash", ".inc", ".env")))
+
+
+def _shorten_references(total: ProjectPart) -> None:
+    total.refer_to_variable("AWS_ENDPOINT_URL", f"http://{HOST_REFERENCE}:{port_reference('aws')}")
+
+
+IMAGES = ImageSupport(
+    servers=(
+        Image(
+            "localstack(-pro|-full|-light|-persist)?", _replace_emulator, job_kind="aws", volume="/var/lib/localstack"
+        ),
+        Image("floci|ministack", _replace_emulator, job_kind="aws"),
+        Image("moto", partial(_replace_emulator, port=5000), job_kind="aws"),
+    ),
+    tools={"aws": convert_aws_command, "awslocal": convert_aws_command},
+    tool_images={"aws-cli": "aws"},
+    shorten_references=_shorten_references,
+)

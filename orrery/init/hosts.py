@@ -1,8 +1,8 @@
 """Derives `[hosts]` from the names of the replaced containers."""
 
-from orrery.init.container import ComposeProject
 from orrery.init.draft import Plan
 from orrery.project.file import is_host_name
+from plugin.images.container import ComposeProject
 
 
 def add_host_names(plan: Plan, project: ComposeProject) -> None:

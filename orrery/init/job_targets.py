@@ -4,20 +4,20 @@ import re
 from collections.abc import Sequence
 
 from cluster.service.web_guard import LOCALSTACK_DOMAIN
-from orrery.init.container import Container
-from orrery.init.images import image_name, is_job_target
-from orrery.init.setup_commands import simple_commands
+from orrery.init.images import SUPPORTS, is_job_target
+from plugin.images.commands import simple_commands
+from plugin.images.container import Container
+from plugin.images.support import JobKind
 
 _ENDPOINT_VARIABLES = ("MC_HOST_", "AWS_ENDPOINT_URL", "RPK_BROKERS")
 _HOST = re.compile(
     r"(?<![a-zA-Z])(?:https?|PLAINTEXT)://(?:[^@/\s]*+@)?([\w.-]++)|(?<![^\s=,])([a-z][\w.-]*+):[0-9]{4,5}(?![^\s,])"
 )
+_COMPANIONS = tuple(name for support in SUPPORTS for name in support.companions.values())
 _LOCAL_HOSTS = ("127.0.0.1", "0.0.0.0", "host.docker.internal", LOCALSTACK_DOMAIN)  # noqa: S104 - nothing listens
 
 
-def find_other_target(
-    job: Container, replaced: Sequence[Container], kept: Sequence[Container], *, is_kafka: bool
-) -> str:
+def find_other_target(job: Container, replaced: Sequence[Container], kept: Sequence[Container], kind: JobKind) -> str:
     """Returns a server that a job may set up and that Orrery does not replace, or an empty string.
 
     If a server of the job's kind stays in compose, the job must name only replaced ones, and at least one.
@@ -25,7 +25,7 @@ def find_other_target(
     hosts = _named_hosts(job)
     replaced_hosts = {host for container in replaced for host in container.host_names}
     for container in kept:
-        if hosts.intersection(container.host_names) and not image_name(container).endswith("zookeeper"):
+        if hosts.intersection(container.host_names) and not container.image_name.endswith(_COMPANIONS):
             return container.name
     unreplaced_hosts = hosts - replaced_hosts
     external = [host for host in unreplaced_hosts if "." in host and not host.endswith(_LOCAL_HOSTS)]
@@ -33,7 +33,7 @@ def find_other_target(
         return min(external)
     if hosts and not unreplaced_hosts:
         return ""
-    return next((container.name for container in kept if is_job_target(container, is_kafka=is_kafka)), "")
+    return next((container.name for container in kept if is_job_target(container, kind)), "")
 
 
 def _named_hosts(job: Container) -> set[str]:

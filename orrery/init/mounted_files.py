@@ -7,9 +7,9 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
-from orrery.init.container import Container, read_file
 from orrery.project.env_file import DOTENV, read_env_file
 from plugin.errors import OperatorError
+from plugin.images.container import Container, read_file
 
 FILES_MAX = 200
 """The number of entries that are examined in each directory."""

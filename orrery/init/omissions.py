@@ -5,12 +5,11 @@ from collections.abc import Iterator
 from itertools import chain
 from pathlib import PurePosixPath
 
-from orrery.init import postgres
-from orrery.init.container import ComposeProject, Container
-from orrery.init.draft import Replacement, Task
-from orrery.init.images import image_name
+from orrery.init.images import SUPPORTS, find_image
 from orrery.init.routes import find_indirect_variables, proxy_hosts, with_mounted_variables
-from orrery.init.setup_commands import simple_commands
+from plugin.images.commands import simple_commands
+from plugin.images.container import ComposeProject, Container
+from plugin.images.replacement import Replacement, Task
 
 _AUTHENTICATION = re.compile(r"PASS|SECRET|TOKEN|(?<![A-Z])ACL|AUTH|JAAS", re.IGNORECASE)
 _NOT_A_CREDENTIAL = re.compile(r"AWS_|ALLOW_|LOCALSTACK_|REDISCLI_")
@@ -20,15 +19,6 @@ _STATE_PATH = re.compile(
     r"|.*/(\w*+[_-]?data[0-9-]*+|\w*data|logs?|kafka-logs|kraft-combined-logs|localstack|maildir|storage)|/data/.*"
 )
 """Matches the mounts that have a server's data or logs, or parts of the host's system."""
-_DATA_DIRECTORIES = {
-    "redis|valkey|redis-stack.*|keydb|dragonfly|rustfs": "/data",
-    "elasticsearch": "/usr/share/elasticsearch/data",
-    "opensearch": "/usr/share/opensearch/data",
-    "(cp-)?kafka|cp-server": "/var/lib/kafka/data",
-    "redpanda": "/var/lib/redpanda/data",
-}
-"""The default data directory of each image, by a pattern for its name."""
-_POSTGRES_HOME = "/var/lib/postgresql"
 _INIT_PATH = re.compile(r"/docker-entrypoint-init|/etc/\w++/init")
 _SERVER_PROGRAM = re.compile(
     r"^-|\.conf$|server|entrypoint|start|run|docker"
@@ -37,9 +27,10 @@ _SERVER_PROGRAM = re.compile(
 """Matches the first words of the commands that start a server or prepare its directories."""
 _KNOWN_OPTION = re.compile(
     "port|addr|listen|url|bind|dir|path|log|save|append|name|cluster|seeds|memory|smp|overprov|node|check|mode|quiet"
-    "|requirepass|databases|notify-keyspace|loadmodule|^--set$"
+    "|requirepass|databases|loadmodule|^--set$"
 )
 """Matches the options that are converted or reported elsewhere, and those for addresses, storage and resources."""
+_CONVERTED_OPTIONS = {name for support in SUPPORTS for name in support.server_options}
 
 
 def describe_omissions(project: ComposeProject, container: Container, part: Replacement) -> Iterator[str]:
@@ -52,7 +43,7 @@ def describe_omissions(project: ComposeProject, container: Container, part: Repl
     if credentials := _find_credentials(project, container, part):
         yield f"these variables, which may control access, are not converted: {', '.join(credentials)}"
     yield from _describe_mounts(container, part)
-    if {"postgres", "mail"}.isdisjoint(part.services):  # These report their own commands.
+    if not part.reports_command:
         yield from _describe_command(container)
     yield from _describe_labels(project, container)
     if project.is_network_shared(container):  # The other published ports belong to those containers.
@@ -72,29 +63,36 @@ def is_state_path(container: Container, target: str) -> bool:
     return is_named or _STATE_PATH.fullmatch(target) is not None
 
 
-def has_data_mount(container: Container) -> bool:
-    """Returns whether a server's data is known to be in a named volume or a bind mount."""
-    targets = {*container.mounts, *container.opaque_mounts}
-    name = image_name(container)
+def find_anonymous_volumes(container: Container) -> list[str]:
+    """Returns the paths at which a server's definition or its image may have a volume without a name."""
+    name = container.image_name
+    image = find_image(container)
     if "bitnami" in container.image:
-        return not targets.isdisjoint(("/bitnami", f"/bitnami/{name}", f"/bitnami/{name}/data"))
-    if re.fullmatch(postgres.IMAGES, name):
-        # The image declares a volume, which hides a mount of its parent. Version 18 moved that volume.
-        major = postgres.requested_major(container.image)
-        volume = _POSTGRES_HOME if major and major >= 18 else f"{_POSTGRES_HOME}/data"
-        directory = PurePosixPath(container.environment.get("PGDATA") or volume)
-        parents = [path for path in {*targets, volume} if path and directory.is_relative_to(path)]
-        return max(parents, key=len, default=None) in targets
-    directories = [path for pattern, path in _DATA_DIRECTORIES.items() if re.fullmatch(pattern, name)]
-    if name == "minio":
-        directories = [word for words in simple_commands(container) if "server" in words for word in words]
-    return not targets.isdisjoint(directories)
+        declared = [f"/bitnami/{name}", f"/bitnami/{name}/data"]
+    else:
+        declared = image.declared_volumes(container) if image else []
+    paths = dict.fromkeys([*container.anonymous_volumes, *declared])
+    return [path for path in paths if path not in container.mounts and path not in container.opaque_mounts]
+
+
+def has_unmounted_data(container: Container) -> bool:
+    """Returns whether a server stores data on disk that is not known to be in a volume or a bind mount."""
+    image = find_image(container)
+    if image is None or not image.is_durable:
+        return False
+    targets = {*container.mounts, *container.opaque_mounts, *container.anonymous_volumes}
+    name = container.image_name
+    if "bitnami" in container.image:
+        directories = ("/bitnami", f"/bitnami/{name}", f"/bitnami/{name}/data")
+        return name != image.bitnami_name and targets.isdisjoint(directories)
+    targets.update(find_anonymous_volumes(container))
+    return not image.has_data_in(container, targets)
 
 
 def _find_credentials(project: ComposeProject, container: Container, part: Replacement) -> list[str]:
     converted_values = {*map(str, part.settings.values()), *part.environment.values(), *part.passwords}
     # An environment file often has the application's variables too.
-    prefixes = tuple(name[:5].upper() for name in (image_name(container), *part.services))
+    prefixes = tuple(name[:5].upper() for name in (container.image_name, *part.services))
     credentials = []
     for name, value in project.without_shared_variables(container).environment.items():
         is_converted = value in converted_values or name in part.converted
@@ -125,7 +123,8 @@ def _is_omitted_mount(container: Container, part: Replacement, target: str) -> b
     if not _INIT_PATH.match(target):
         return True
     source = container.mounts.get(target)
-    if source is None or part.databases:  # Init files in a volume, and those of PostgreSQL, have their own notes.
+    # Init files in a volume, and those of a database, have their own notes.
+    if source is None or part.resources["databases"]:
         return False
     return not any(path.is_relative_to(source) for path in part.init)
 
@@ -139,7 +138,8 @@ def _describe_command(container: Container) -> Iterator[str]:
     server_commands = [words for words in commands if words[0] not in (*others, "mc")]
     matches = [re.match(r"--[\w.-]++", word) for word in chain.from_iterable(server_commands)]
     options = [match[0] for match in matches if match]
-    dropped = [name for name in dict.fromkeys(options) if not _KNOWN_OPTION.search(name)]
+    unknown = [name for name in dict.fromkeys(options) if not _KNOWN_OPTION.search(name)]
+    dropped = [name for name in unknown if name.removeprefix("--") not in _CONVERTED_OPTIONS]
     if dropped:
         yield f"these options are not converted: {', '.join(dropped)}"
 

@@ -7,11 +7,11 @@ from contextlib import suppress
 from dataclasses import replace
 
 from orrery.init.compose import read_compose
-from orrery.init.container import ComposeProject, Container, Variable
 from orrery.init.dockerfile import resolve_build
-from orrery.init.draft import NotReplaceable
 from orrery.init.images import replace_container
 from plugin.errors import OperatorError
+from plugin.images.container import ComposeProject, Container, Variable
+from plugin.images.replacement import NotReplaceable
 
 _PROBE = "orrery0probe"
 

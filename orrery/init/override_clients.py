@@ -2,12 +2,12 @@
 
 import re
 
-from orrery.init.container import ComposeProject, Container
-from orrery.init.draft import Replacement, Task
+from orrery.init.images import database_of, supports_of
 from orrery.init.override_plan import OverridePlan
-from orrery.init.postgres_clients import find_wrong_passwords
 from orrery.init.routes import DOCKER_HOST, find_indirect_variables, find_used, with_mounted_variables
-from orrery.init.setup_commands import runs_mc_admin
+from plugin.images.container import ComposeProject, Container
+from plugin.images.replacement import Replacement, Task
+from plugin.images.support import DatabaseSupport
 
 
 def check_clients(plan: OverridePlan, project: ComposeProject) -> None:
@@ -22,8 +22,9 @@ def check_clients(plan: OverridePlan, project: ComposeProject) -> None:
         for server in servers:
             part = plan.replaced[server.name]
             may_connect = client.is_application or server.name in used
-            if part.client_password and may_connect:
-                _give_password(plan, client, server.seen_from(client), part)
+            database = database_of(part)
+            if database and part.client_password and may_connect:
+                _give_password(plan, client, server.seen_from(client), database)
             if project.is_active(client):
                 _check_routes(plan, client, server.seen_from(client), part)
             volumes = [each for each in server.opaque_mounts.values() if each in client.opaque_mounts.values()]
@@ -44,14 +45,14 @@ def _find_clients_without_dependency(
     return [client.name for client in clients if plan.replaced.keys().isdisjoint(client.depends_on)]
 
 
-def _give_password(plan: OverridePlan, client: Container, server: Container, part: Replacement) -> None:
-    """Gives a client the password of a PostgreSQL server that accepted any."""
-    password = plan.postgres_password(part)
+def _give_password(plan: OverridePlan, client: Container, server: Container, database: DatabaseSupport) -> None:
+    """Gives a client the password of a database server that accepted any."""
+    password = plan.superuser_password(plan.replaced[server.name], database)
     variables = plan.client_variables.setdefault(client.name, {})
-    for name, value in find_wrong_passwords(client, server, password).items():
+    for name, value in database.find_wrong_passwords(client, server, password).items():
         variables.setdefault(name, value)
-    if "PGPASSWORD" not in client.environment:
-        variables.setdefault("PGPASSWORD", password)
+    if database.password_variable not in client.environment:
+        variables.setdefault(database.password_variable, password)
 
 
 def _check_routes(plan: OverridePlan, client: Container, server: Container, part: Replacement) -> None:
@@ -68,5 +69,7 @@ def _check_routes(plan: OverridePlan, client: Container, server: Container, part
         for port in re.findall(rf"(?<![\w.-])(?:{hosts}):([0-9]{{2,5}})(?![\w.@-])", text):
             if port not in served:
                 part.notes.append(Task(f"its port {port} is not served; change {name} in the containers that use it"))
-    if "s3" in part.services and runs_mc_admin(client) and find_used(client, [server]):
-        part.notes.append(Task(f"MinIO's admin API is not served; remove `mc admin` from {client.name}"))
+    for support in supports_of(part):
+        task = support.describe_lost_api(client)
+        if task and find_used(client, [server]):
+            part.notes.append(Task(task))

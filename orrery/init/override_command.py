@@ -8,21 +8,19 @@ from pathlib import Path
 from orrery.container.image import build_command
 from orrery.container.stack import OVERRIDE_FILE, Stack
 from orrery.init.compose_program import load_project_files
-from orrery.init.container import ComposeProject
-from orrery.init.draft import Replacement, Task
-from orrery.init.omissions import has_data_mount
+from orrery.init.draft import ProjectDraft
+from orrery.init.omissions import has_unmounted_data
 from orrery.init.override_clients import check_clients
 from orrery.init.override_file import format_override
 from orrery.init.override_plan import OverridePlan, mount_init_files, plan_override
 from orrery.project.file import parse_project, validate_resources
 from plugin.errors import OperatorError
+from plugin.images.container import ComposeProject
+from plugin.images.replacement import Replacement, Task
 from runtime.terminal import escape_unprintable
 
-_DURABLE_PORTS = frozenset(("postgres", "redis", "kafka", "s3", "etcd", "opensearch"))
-"""The port names of the servers that store their data on disk by default, unlike mail catchers and AWS emulators."""
 
-
-def write_override(names: Sequence[str], format_project: Callable[[Replacement], str], *, prints: bool) -> None:
+def write_override(names: Sequence[str], format_project: Callable[[ProjectDraft], str], *, prints: bool) -> None:
     """Writes or prints the override for the values of `--from`. Raises OperatorError."""
     if not names:
         raise OperatorError("--override needs the compose file, as in `--from compose.yaml`", code=2)
@@ -58,7 +56,7 @@ def write_override(names: Sequence[str], format_project: Callable[[Replacement],
     print(f"Wrote {OVERRIDE_FILE}.", *tasks, "Build the image once, and start the project:\n", sep="\n")
     print(f"    {build_command(plan.postgres_major)}")
     print(f"    {prefix}{Stack([*files, OVERRIDE_FILE]).up_command}\n")
-    print("The replaced services start with empty data. Their named volumes and bind mounts are not used or changed.")
+    print("The replaced services start with empty data. Their volumes and bind mounts are not used or changed.")
     print("They serve only the ports below. The service `orrery` logs the URL of the console, which shows any mail.\n")
     print(*outcome, sep="\n")
 
@@ -92,9 +90,9 @@ def _outcome_lines(project: ComposeProject, plan: OverridePlan) -> Iterator[str]
 
 def _tasks(project: ComposeProject, plan: OverridePlan) -> Iterator[str]:
     yield from (f"Correct {problem}" for problem in project.problems)
-    durable = [name for name, part in plan.replaced.items() if _DURABLE_PORTS.intersection(part.container_ports)]
-    if unmounted := ", ".join(name for name in durable if not has_data_mount(project.containers[name])):
-        condition = "it is lost unless it is in a named volume or a bind mount, and `init` found none that holds it"
+    servers = [name for name, part in plan.replaced.items() if part.services]
+    if unmounted := ", ".join(name for name in servers if has_unmounted_data(project.containers[name])):
+        condition = "compose discards it with the container, because `init` found no volume that holds it"
         yield f"Before `up`, export any data of {unmounted} that you need; {condition}"
     for name, part in plan.replaced.items():
         yield from (f"{name}: {note}" for note in part.notes if isinstance(note, Task))
@@ -107,6 +105,6 @@ def _describe(part: Replacement) -> str:
         ports = ", ".join(map(str, dict.fromkeys([*part.container_ports.values(), *part.listeners])))
         phrases.append(f"{', '.join(part.services)} on {ports}")
     phrases += [f"{noun} {', '.join(names)}" for noun, names in part.resources.items() if names]
-    if part.init or any("init" in database for database in part.databases.values()):
+    if part.init or any("init" in database for database in part.resources["databases"].values()):
         phrases.append("init files")
     return "; ".join(phrases)

@@ -6,19 +6,23 @@ from collections.abc import Callable, Sequence
 from copy import deepcopy
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import yaml
 
 from orrery.container.configuration import CONSOLE_PORT_VARIABLE, KAFKA_VARIABLE, MOUNTED_PROJECT
 from orrery.container.image import build_command, image_tag
 from orrery.container.stack import EXTENSION, OVERRIDE_FILE, SERVICE, SLOW_REPETITION, Stack, escape
-from orrery.init import postgres
-from orrery.init.container import ComposeProject, Container
-from orrery.init.draft import Replacement
+from orrery.init.draft import ProjectDraft
+from orrery.init.images import database_of
+from orrery.init.omissions import find_anonymous_volumes
 from orrery.init.override_plan import OverridePlan, host_names
+from orrery.init.private_values import VARIABLE_MARKER, password_marker
+from plugin.images.container import ComposeProject, Container
 
 CONSOLE_PORT = 8790
 DATA_VOLUME = "orrery-data"
+PUBLISHING_NETWORK = "orrery-published"
 PROJECT_CONFIG = "orrery-project"
 _DATA_DIR = "/var/lib/orrery"
 _LOOPBACK = "127.0.0.1"
@@ -26,6 +30,8 @@ _START_PERIOD = "1h"
 """The time for the start, including init files such as a dump. After it, `up` fails if Orrery is not ready."""
 _RESTART_POLICIES = ("always", "unless-stopped", "on-failure")
 """Each policy restarts a container in more cases than the next."""
+_NEEDS_ESCAPE = re.compile(r'["\\]')
+"""Compose inserts a variable's value without escapes, so such a password needs a literal string of TOML."""
 _PLAIN_TEXT = re.compile(r"[A-Za-z/][\w./-]*")
 """Matches the texts that need no quotes. Unlike PyYAML, compose reads `1e3` and `0o7` as numbers."""
 
@@ -52,7 +58,7 @@ _Dumper.add_representer(_WholeService, _Dumper.represent_whole_service)
 
 
 def format_override(
-    plan: OverridePlan, project: ComposeProject, files: Sequence[str], format_project: Callable[[Replacement], str]
+    plan: OverridePlan, project: ComposeProject, files: Sequence[str], format_project: Callable[[ProjectDraft], str]
 ) -> str:
     """Returns the text of the override for the compose files `files`. It embeds the project file."""
     services = {SERVICE: _orrery_service(plan, project, Path(files[0]).parent)}
@@ -67,37 +73,46 @@ def format_override(
         "configs": {PROJECT_CONFIG: {"content": _project_content(plan, format_project)}},
         "volumes": {DATA_VOLUME: {}},
     }
+    networks = services[SERVICE]["networks"]
+    if project.internal_networks.issuperset(networks):
+        networks[PUBLISHING_NETWORK] = {}
+        document["networks"] = {PUBLISHING_NETWORK: {}}
     commands = (build_command(plan.postgres_major), Stack([*files, OVERRIDE_FILE]).up_command)
     header = "# Replaces this project's data services with Orrery. It needs Compose 2.24.4 or later.\n"
     header += "".join(f"#   {line}\n" for command in commands for line in command.splitlines())
     return header + yaml.dump(document, Dumper=_Dumper, sort_keys=False, default_flow_style=None, width=120)
 
 
-def _project_content(plan: OverridePlan, format_project: Callable[[Replacement], str]) -> str:
+def _project_content(plan: OverridePlan, format_project: Callable[[ProjectDraft], str]) -> str:
     """Returns the project file with compose's variables in place of the passwords that come from them."""
     total = deepcopy(plan.total)
-    markers = {name: f"<password of server {number}>" for number, name in enumerate(plan.password_sources)}
+    markers = {name: password_marker(name) for name in plan.password_sources}
     for name, marker in markers.items():
         total.replace_password(plan.replaced[name], marker)
     _header, _, text = format_project(total).partition("\n")
-    content = escape(text)
+    content = VARIABLE_MARKER.sub(r"${\1}", escape(text))
     for name, marker in markers.items():
-        content = content.replace(marker, plan.password_sources[name])
+        expression = plan.password_sources[name]
+        if any(_NEEDS_ESCAPE.search(password) for password in plan.replaced[name].passwords):
+            content = content.replace(f'"{marker}"', f"'''{expression}'''")
+        content = content.replace(marker, expression)
     return content
 
 
 def _with_references(plan: OverridePlan, value: str) -> str:
-    """Returns a PostgreSQL password or URL with compose's variable in place of a password that comes from it."""
+    """Returns a database's password or URL with compose's variable in place of a password that comes from it."""
     text = escape(value)
     for name, expression in plan.password_sources.items():
         part = plan.replaced[name]
-        if postgres.SERVICE not in part.services:
+        database = database_of(part)
+        if database is None:
             continue
-        password = plan.postgres_password(part)
+        password = plan.superuser_password(part, database)
         if value == password:
             return expression
-        text = text.replace(f":{password}@", f":{expression}@")
-        text = text.replace(f"password={password}", f"password={expression}")
+        in_url = quote(password, safe="")
+        text = text.replace(f":{in_url}@", f":{expression}@")
+        text = text.replace(f"password={in_url}", f"password={expression}")
     return text
 
 
@@ -170,15 +185,17 @@ def _placeholder(plan: OverridePlan, container: Container) -> _WholeService:
         definition["healthcheck"] = {"disable": True}
         return definition
     definition["entrypoint"] = ["sleep", "infinity"]
+    # When compose recreates a container, it hands an anonymous volume on only if the new one has the same path.
+    if volumes := find_anonymous_volumes(container):
+        definition["volumes"] = [escape(path) for path in volumes]
     # The placeholder must exit with Orrery's container, which gets a new network namespace at each start.
     definition["pid"] = f"service:{SERVICE}"
     definition["healthcheck"] = {"test": ["CMD-SHELL", SLOW_REPETITION], "interval": "1s", "timeout": "2m"}
-    if postgres.SERVICE in part.services:  # For `docker compose exec db psql`.
-        definition["environment"] = {
-            "PGHOST": _LOOPBACK,
-            "PGPORT": str(part.container_ports[postgres.SERVICE]),
-            "PGPASSWORD": _with_references(plan, plan.postgres_password(part)),
-        }
+    if database := database_of(part):  # For a command such as `docker compose exec db psql`.
+        (port,) = part.container_ports.values()
+        environment = database.address_variables(_LOOPBACK, port)
+        environment[database.password_variable] = _with_references(plan, plan.superuser_password(part, database))
+        definition["environment"] = environment
     return definition
 
 

@@ -17,21 +17,20 @@ from orrery.addresses.standard_ports import DEFAULT_PORTS
 from orrery.container.configuration import MOUNTED_PROJECT
 from orrery.container.image import POSTGRES_MAJOR_MIN
 from orrery.container.stack import SERVICE
-from orrery.init import postgres
-from orrery.init.container import ComposeProject, Container
-from orrery.init.draft import NotReplaceable, Replacement, Task
-from orrery.init.images import replace_container
+from orrery.init.draft import ProjectDraft
+from orrery.init.images import DATABASES, database_of, replace_container
 from orrery.init.omissions import is_state_path
 from orrery.init.origins import find_password_origins
 from orrery.init.plan import make_container_plan
+from orrery.init.private_values import is_committed, password_variable
+from orrery.project.env_file import DOTENV
 from orrery.project.init_scripts import FILES_MAX
 from plugin.errors import OperatorError
+from plugin.images.container import ComposeProject, Container
+from plugin.images.replacement import NotReplaceable, Replacement, Task
+from plugin.images.support import DatabaseSupport
 
 POSTGRES_MAJOR_LATEST = 18
-DEFAULT_PASSWORD = "postgres"  # noqa: S105 - for a server that had none
-_WITH_EXTENSIONS = re.compile("postgis|timescale|pgvector|pgvecto-|vectorchord")
-_UNSAFE_IN_TOML = re.compile(r'["\\$]')
-"""Compose inserts a variable's value into the project file without escapes."""
 _ABOUT_THE_HOST = re.compile(r"this machine|will run the installed|is not installed|PGPASSWORD")
 """Matches the notes of the plan that apply only to a cluster on the host."""
 _HOST_ADVICE = re.compile("; (?:to|move|with) .*+")
@@ -42,7 +41,7 @@ _HOST_ADVICE = re.compile("; (?:to|move|with) .*+")
 class OverridePlan:
     """The outcome for each container, and the configuration of Orrery's container."""
 
-    total: Replacement
+    total: ProjectDraft
     replaced: dict[str, Replacement]
     """The servers, and the setup jobs, which have no `services`."""
     kept: dict[str, str]
@@ -57,10 +56,10 @@ class OverridePlan:
     waiting_clients: list[str] = field(default_factory=list)
     """The containers that stay, and that get a dependency on Orrery."""
 
-    def postgres_password(self, server: Replacement) -> str:
-        """Returns the password of a replaced PostgreSQL server's superuser."""
-        own_passwords = [role["password"] for role in server.roles.values() if "password" in role]
-        return str(next(iter(own_passwords), self.total.settings[postgres.PASSWORD]))
+    def superuser_password(self, server: Replacement, database: DatabaseSupport) -> str:
+        """Returns the password of a replaced database server's superuser."""
+        own_passwords = [role["password"] for role in server.resources["roles"].values() if "password" in role]
+        return str(next(iter(own_passwords), self.total.settings[database.password_setting]))
 
 
 def plan_override(project: ComposeProject) -> OverridePlan:
@@ -80,7 +79,9 @@ def plan_override(project: ComposeProject) -> OverridePlan:
         plan.total.profile = "small"
         plan.total.notes.append("one node replaces all Kafka brokers, so topics need a replication factor of 1")
     _use_container_ports(plan, project)
-    _configure_postgres(plan, project)
+    for database in DATABASES:
+        _choose_postgres_version(plan, project, database)
+        _choose_password(plan, database)
     _allow_host_names(plan, project)
     _find_password_sources(plan, project)
     _report_resolved_variables(plan, project)
@@ -97,9 +98,8 @@ def _is_server_or_job(container: Container) -> bool:
 def _reason_to_keep(container: Container) -> str:
     if container.uses_host_network or container.network_of:
         return "it has no network address of its own"
-    if _WITH_EXTENSIONS.search(container.image):
-        return "Orrery's image lacks its PostgreSQL extensions"
-    return ""
+    reasons = [database.reason_to_keep(container) for database in DATABASES]
+    return next(filter(None, reasons), "")
 
 
 def _use_container_ports(plan: OverridePlan, project: ComposeProject) -> None:
@@ -126,7 +126,7 @@ def mount_init_files(plan: OverridePlan, project: ComposeProject) -> None:
         return str(relative)
 
     plan.total.init = [Path(mount(source)) for source in plan.total.init]
-    for database in plan.total.databases.values():
+    for database in plan.total.resources["databases"].values():
         sources = database.get("init")
         if isinstance(sources, list):
             database["init"] = [mount(Path(str(source))) for source in sources]
@@ -160,25 +160,33 @@ def _mount_referenced_files(plan: OverridePlan, container: Container, part: Repl
                 part.notes.append(Task(f"init files do not run in the root directory; write {target} in full in them"))
 
 
-def _configure_postgres(plan: OverridePlan, project: ComposeProject) -> None:
-    """Chooses the newest major version that a server requests, and a password that the clients can be given."""
+def _choose_postgres_version(plan: OverridePlan, project: ComposeProject, database: DatabaseSupport) -> None:
+    """Chooses the newest major version that a server requests. Orrery's image can contain no other database."""
     requested = {}
     for name, part in plan.replaced.items():
-        if postgres.SERVICE in part.services:
-            requested[name] = postgres.requested_major(project.containers[name].image)
+        if database_of(part) is database:
+            requested[name] = database.requested_major(project.containers[name].image)
     if not requested:
         return
-    plan.total.settings.setdefault(postgres.PASSWORD, DEFAULT_PASSWORD)
     majors = [major or POSTGRES_MAJOR_LATEST for major in requested.values()]
     plan.postgres_major = max(POSTGRES_MAJOR_MIN, *majors)
     for name, major in requested.items():
-        part = plan.replaced[name]
         if major != plan.postgres_major:
             version = f"has PostgreSQL {major}" if major else "names no version"
-            part.notes.append(f"its image {version}; Orrery's image has PostgreSQL {plan.postgres_major}")
+            note = f"its image {version}; Orrery's image has PostgreSQL {plan.postgres_major}"
+            plan.replaced[name].notes.append(note)
+
+
+def _choose_password(plan: OverridePlan, database: DatabaseSupport) -> None:
+    """Chooses a password that the clients can be given, if the first server has none."""
+    for name, part in plan.replaced.items():
+        if database_of(part) is not database:
+            continue
+        plan.total.settings.setdefault(database.password_setting, database.default_password)
         if part.client_password:
-            is_default = plan.postgres_password(part) == DEFAULT_PASSWORD
-            shown = f"`{DEFAULT_PASSWORD}`" if is_default else f"the PGPASSWORD of {name} in the override"
+            password = plan.superuser_password(part, database)
+            is_default = password == database.default_password
+            shown = f"`{password}`" if is_default else f"the {database.password_variable} of {name} in the override"
             advice = "set it in each client for which the override does not, and give a password to each other role"
             part.notes.append(Task(f"every role needs a password, and the superuser's is {shown}; {advice}"))
 
@@ -203,20 +211,24 @@ def _allow_host_names(plan: OverridePlan, project: ComposeProject) -> None:
 
 
 def _find_password_sources(plan: OverridePlan, project: ComposeProject) -> None:
-    """Finds the passwords that the override can refer to, so that it does not contain them."""
+    """Chooses a compose variable for each password that comes from one or is private, so the override lacks it."""
     for name, part in plan.replaced.items():
         for password in part.passwords:
-            if expression := _find_expression(project, project.containers[name], password):
+            expression = _find_expression(project, project.containers[name], password)
+            if not expression and not is_committed(project, password):
+                variable = password_variable(name)
+                expression = f"${{{variable}:?set it to the password of {name}}}"
+                advice = f"set {variable} to it in the {DOTENV} next to the compose file"
+                part.notes.append(Task(f"its password is private, so it is not copied; {advice}"))
+            if expression:
                 plan.password_sources[name] = expression
-        if name in plan.password_sources or not part.passwords:
-            part.notes = [note for note in part.notes if not note.startswith("its password is not in")]
 
 
 def _find_expression(project: ComposeProject, server: Container, password: str) -> str:
-    """Returns the reference from which a server's definition gets a password, or an empty string."""
+    """Returns a reference that compose resolves to a server's password, or an empty string."""
     for variable in find_password_origins(project, server, password):
-        is_safe = password.isprintable() and not _UNSAFE_IN_TOML.search(password + variable.default)
-        if variable.file is None and is_safe:
+        is_interpolated = variable.file is None or project.variables.get(variable.name) == password
+        if is_interpolated and "$" not in variable.default:
             return f"${{{variable.name}:-{variable.default}}}" if variable.default else f"${{{variable.name}}}"
     return ""
 

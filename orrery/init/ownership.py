@@ -4,10 +4,10 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from orrery.init.container import ComposeProject, Container
-from orrery.init.draft import NotReplaceable
-from orrery.init.images import image_name, is_known_server, replace_container
+from orrery.init.images import find_image, is_known_server, replace_container
 from orrery.init.routes import find_used
+from plugin.images.container import ComposeProject, Container
+from plugin.images.replacement import NotReplaceable
 
 _APPLICATION_NAMES = ("api", "app", "backend", "server", "web", "webserver", "worker")
 _TOOL = re.compile(
@@ -15,7 +15,6 @@ _TOOL = re.compile(
     "|flyway|liquibase|migrate|dbmate|nginx|haproxy|zookeeper"
 )
 """Matches the images that operate on another container's data, and have none of their own."""
-_SINKS = re.compile("mail|smtp|inbucket|jaeger|all-in-one")
 
 
 def mark_application_images(project: ComposeProject) -> None:
@@ -29,7 +28,7 @@ def mark_application_images(project: ComposeProject) -> None:
     names = f"{project.variables.get('COMPOSE_PROJECT_NAME', '')} {Path.cwd().name}".lower()
     words = set(re.findall("[a-z0-9]{4,}", names)) - {"compose", "docker"}
     for client in clients:
-        has_project_name = not words.isdisjoint(re.split("[^a-z0-9]", image_name(client)))
+        has_project_name = not words.isdisjoint(re.split("[^a-z0-9]", client.image_name))
         is_release = not has_source and (client.name in _APPLICATION_NAMES or has_project_name)
         client.has_application_image = client.image in built_images or (is_release and not _is_tool(client))
     releases = {client.image for client in clients if client.has_application_image}
@@ -74,10 +73,11 @@ def _is_private(server: Container, servers: list[Container], users: Mapping[str,
     # The application runs on the host, so its own server has a published port.
     for other in servers:
         is_for_host = other.ports and not any(user in owners for user in users[other.name])
-        if is_for_host and not _SINKS.search(image_name(other)):
+        image = find_image(other)
+        if is_for_host and image and not image.is_sink:
             return not is_published
     return False
 
 
 def _is_tool(container: Container) -> bool:
-    return _TOOL.search(image_name(container)) is not None
+    return _TOOL.search(container.image_name) is not None

@@ -3,30 +3,27 @@
 from collections.abc import Mapping
 
 from cluster.deployment.catalog import SERVICES, service_name
+from cluster.deployment.variables import DATABASE_URLS
+from cluster.spec import AWS_SHARED_REGIONS
 from orrery.addresses.standard_ports import DEFAULT_PORTS
-from orrery.init import postgres
 from orrery.init.connections import connect_clients, is_accepted_in_env
-from orrery.init.container import ComposeProject, Container
-from orrery.init.draft import NotReplaceable, Plan, Replacement, Task
-from orrery.init.images import image_name, replace_container, suggest_service
+from orrery.init.draft import LOGIN_SETTINGS, Plan, ProjectDraft
+from orrery.init.images import DATABASES, SUPPORTS, database_of, replace_container, suggest_service
 from orrery.init.job_targets import find_other_target
 from orrery.init.omissions import describe_omissions
 from orrery.init.ownership import find_private_servers
-from orrery.init.postgres_clients import replace_pooler
 from orrery.init.private_values import protect_secrets
 from orrery.init.routes import find_used
-from orrery.init.setup_commands import runs_mc_admin
 from orrery.project.file import parse_project, validate_resources
 from orrery.supervision.layout import services_with_dependencies
 from plugin.errors import OperatorError
+from plugin.images.container import ComposeProject, Container
+from plugin.images.replacement import AWS_KEY_SETTINGS, NotReplaceable, Replacement, Task
+from plugin.images.support import AWS_APIS, REGIONAL_APIS, DatabaseSupport, JobKind
 from plugin.local.nodes import AWS_PORT_NAME
 from runtime.toml_writer import to_toml_line
 
-_AWS_SERVICES = frozenset({"s3", "sqs", "dynamodb", "scheduler", "sns", "ses"})
-_MINIO_IMAGES = frozenset({"minio", "mc", "minio-client"})
 _LOAD_BALANCERS = ("nginx", "haproxy")
-_DATABASE_CONSOLES = ("pgadmin", "pgadmin4", "pgweb", "adminer")
-_AWS_KEYS = ("aws.root_access_key", "aws.root_secret_key")
 
 
 def make_plan(project: ComposeProject, environment: Mapping[str, str]) -> Plan:
@@ -34,12 +31,18 @@ def make_plan(project: ComposeProject, environment: Mapping[str, str]) -> Plan:
     plan = Plan()
     jobs = _replace_servers(plan, project)
     _replace_load_balancers(plan, project)
-    _replace_database_tools(plan, project)
+    for database in DATABASES:
+        _replace_database_tools(plan, project, database)
     _complete_replacements(plan, project, jobs)
-    _drop_zookeeper(plan, project)
+    _drop_companions(plan, project)
     connect_clients(plan, project)
     protect_secrets(plan, project, environment)
+    for support in SUPPORTS:
+        support.shorten_references(plan.total)
     _choose_ports(plan, project)
+    for service, url in DATABASE_URLS.items():
+        if service in plan.total.services:  # These variables would replace the application's own database and driver.
+            plan.total.unset += [name for name in url.variables if name not in plan.total.environment]
     return plan
 
 
@@ -49,6 +52,8 @@ def make_container_plan(project: ComposeProject, excluded: Mapping[str, str]) ->
     jobs = _replace_servers(plan, project)
     _complete_replacements(plan, project, jobs)
     protect_secrets(plan, project, None)
+    for support in SUPPORTS:
+        support.shorten_references(plan.total)
     return plan
 
 
@@ -82,8 +87,12 @@ def _complete_replacements(plan: Plan, project: ComposeProject, jobs: dict[str, 
     _replace_setup_jobs(plan, project, jobs)
     for name, part in plan.replaced.items():
         part.notes += describe_omissions(project, project.containers[name], part)
-    _keep_minio_rules(plan, project)
-    _describe_access(plan)
+    for support in SUPPORTS:
+        support.complete_project(plan.total, plan.replaced, project)
+    _keep_separate_regions(plan)
+    is_verified = plan.total.settings.get("dev.any_credentials") is False
+    if not is_verified and AWS_APIS.intersection(plan.total.services):
+        plan.total.notes.append("all AWS keys share one set of buckets, queues and tables")
 
 
 def _is_unreachable_from_host(container: Container) -> bool:
@@ -96,31 +105,31 @@ def _kept_containers(plan: Plan, project: ComposeProject) -> list[Container]:
 
 def _replace_setup_jobs(plan: Plan, project: ComposeProject, jobs: dict[str, Replacement]) -> None:
     """Replaces each job that creates resources, if it creates them only in servers that are replaced."""
-    served = set(plan.total.services)
-    if "sns" in served:
-        served.add("sqs")  # SNS needs the broker.
+    served_kinds: set[str] = set()
+    for support in SUPPORTS:
+        for service in plan.total.services:
+            served_kinds.update(support.resource_kinds.get(service, ()))
     for name, job in jobs.items():
-        resources = {"s3": job.buckets, "sqs": job.queues, "kafka": job.topics, "sns": job.sns_topics}
-        needed_services = {service for service, created in resources.items() if created}
+        needed_kinds = {kind for kind, created in job.resources.items() if created}
+        job_kind: JobKind = "topics" if "topics" in needed_kinds else "aws"
         replaced = [project.containers[other] for other in plan.replaced]
         kept = _kept_containers(plan, project)
-        if server := find_other_target(project.containers[name], replaced, kept, is_kafka=bool(job.topics)):
+        if server := find_other_target(project.containers[name], replaced, kept, job_kind):
             plan.kept[name] = f"it may set up {server}"
-        elif needed_services and needed_services <= served:
+        elif needed_kinds and needed_kinds <= served_kinds:
             _add(plan, project, project.containers[name], job)
         else:
             plan.kept[name] = ""
 
 
-def _describe_access(plan: Plan) -> None:
-    """States the access rules of the AWS services where they differ from those of the containers."""
-    settings = plan.total.settings
-    services = plan.total.services
-    is_verified = settings.get("dev.any_credentials") is False
-    if not is_verified and "objects.dialect" in settings:
-        plan.total.notes.append("these services do not check credentials: s3")
-    if not is_verified and _AWS_SERVICES.intersection(services):
-        plan.total.notes.append("all AWS keys and regions share one set of buckets, queues and tables")
+def _keep_separate_regions(plan: Plan) -> None:
+    """Removes the shared namespace if another emulator separates regions, whose resources would otherwise merge."""
+    regional = {name: part for name, part in plan.replaced.items() if REGIONAL_APIS.intersection(part.services)}
+    separating = [name for name, part in regional.items() if AWS_SHARED_REGIONS not in part.settings]
+    if separating and AWS_SHARED_REGIONS in plan.total.settings:
+        del plan.total.settings[AWS_SHARED_REGIONS]
+        advice = f"if clients of the other emulators use several regions, set `{AWS_SHARED_REGIONS}` in [settings]"
+        plan.total.notes.append(f"regions are separate, as in {separating[0]}; {advice}")
 
 
 def _require_active_profile(project: ComposeProject, container: Container) -> None:
@@ -132,18 +141,24 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
     """Adds a container's replacement to the plan. Raises NotReplaceable if it conflicts with an earlier one."""
     is_replicated = False
     for name, earlier in plan.replaced.items():
+        is_same_kind = earlier.ports.keys() == part.ports.keys()
+        if is_same_kind and _are_in_separate_jobs(project, name, container.name):
+            if differing := [key for key in LOGIN_SETTINGS if earlier.settings.get(key) != part.settings.get(key)]:
+                raise NotReplaceable(f"{name} has another value of {differing[0]}")
+            continue
         if earlier.ports.keys() & part.ports.keys():
             if not part.cluster or part.cluster != earlier.cluster:
                 raise NotReplaceable(f"it would share its data with {name}")
-            is_replicated = "kafka" in part.services
+            is_replicated = part.needs_replicas
         else:
             common_services = [service for service in part.services if service in earlier.services]
             if common_services:
                 part.notes.append(f"it shares its {' and '.join(common_services)} data with {name}")
         if shared := earlier.host_ports & part.host_ports:
             raise NotReplaceable(f"{name} also publishes port {min(shared)}")
-    if part.databases:
-        postgres.share_server(plan.replaced, part)
+    database = database_of(part)
+    if database and part.resources["databases"]:
+        database.share_server(plan.replaced, part)
     _remove_unusable_values(plan, project, part)
     if container.missing:
         missing = ", ".join(dict.fromkeys(container.missing))
@@ -153,14 +168,21 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
     plan.replaced[container.name] = part
     _merge_into_total(plan.total, part)
     if is_replicated:
-        plan.total.profile = "standard"  # Applications create topics with as many replicas as there are brokers.
+        plan.total.profile = "standard"
+
+
+def _are_in_separate_jobs(project: ComposeProject, first: str, second: str) -> bool:
+    """Returns whether two services of a workflow never run together, so that one definition can serve both."""
+    if not project.is_workflow:
+        return False
+    return not any({first, second} <= set(job.depends_on) for job in project.containers.values())
 
 
 def _remove_unusable_values(plan: Plan, project: ComposeProject, part: Replacement) -> None:
     """Removes invalid values, and AWS keys that are not in a compose file."""
     # Keys from outside the compose file may be real ones, and development mode accepts any.
-    if not all(project.is_public(str(part.settings.get(key, ""))) for key in _AWS_KEYS):
-        part.settings = {key: value for key, value in part.settings.items() if key not in _AWS_KEYS}
+    if not all(project.is_public(str(part.settings.get(key, ""))) for key in AWS_KEY_SETTINGS):
+        part.settings = {key: value for key, value in part.settings.items() if key not in AWS_KEY_SETTINGS}
     _drop_invalid_values(part)
     for name in list(part.environment):
         if not is_accepted_in_env(name):
@@ -168,18 +190,16 @@ def _remove_unusable_values(plan: Plan, project: ComposeProject, part: Replaceme
             part.notes.append(f"{name} is not copied, because [env] does not accept its name")
 
 
-def _merge_into_total(total: Replacement, part: Replacement) -> None:
+def _merge_into_total(total: ProjectDraft, part: Replacement) -> None:
     """Adds a container's replacement to the project. Earlier variables and settings take precedence."""
     total.services += [service for service in part.services if service not in total.services]
     total.init += part.init
-    for name, options in part.buckets.items():
-        total.buckets.setdefault(name, {}).update(options)
-    total.roles |= part.roles
-    total.databases |= part.databases
-    total.queues |= part.queues
-    total.topics |= part.topics
-    for name, topic in part.sns_topics.items():
-        merged = total.sns_topics.setdefault(name, {})
+    for name, options in part.resources["buckets"].items():
+        total.resources["buckets"].setdefault(name, {}).update(options)
+    for kind in ("roles", "databases", "queues", "topics"):
+        total.resources[kind] |= part.resources[kind]
+    for name, topic in part.resources["sns_topics"].items():
+        merged = total.resources["sns_topics"].setdefault(name, {})
         earlier = merged.get("subscriptions", [])
         added = [entry for entry in topic.get("subscriptions", ()) if entry not in earlier]
         merged |= topic
@@ -196,14 +216,14 @@ def _drop_invalid_values(part: Replacement) -> None:
             continue
         if problem := _find_problem(f"[settings]\n{to_toml_line(name, value)}"):
             part.notes.append(f"not converted: {problem}")
-            dropped_names = _AWS_KEYS if name in _AWS_KEYS else [name]
+            dropped_names = AWS_KEY_SETTINGS if name in AWS_KEY_SETTINGS else [name]
             for dropped_name in dropped_names:
                 del part.settings[dropped_name]
     for kind, named in part.resources.items():
         for name, options in list(named.items()):
             entries: dict[str, object] = {kind: [{"name": name, **options}]}
             if kind == "sns_topics":  # Subscriptions refer to the queues.
-                entries["queues"] = list(part.queues)
+                entries["queues"] = list(part.resources["queues"])
             if problem := _find_problem(to_toml_line("create", entries)):
                 part.notes.append(f"not created: {problem}")
                 del named[name]
@@ -229,15 +249,17 @@ def _hide_private_words(project: ComposeProject, reason: str) -> str:
     return f"`{' '.join(words)}{separator}{rest}"
 
 
-def _drop_zookeeper(plan: Plan, project: ComposeProject) -> None:
-    """Drops ZooKeeper if Kafka is replaced, unless another container uses it."""
-    kept = _kept_containers(plan, project)
-    servers = [container for container in kept if image_name(container).endswith("zookeeper")]
-    is_used = any(find_used(client, servers) for client in kept if client not in servers)
-    if "kafka" in plan.total.services and not is_used:
-        for server in servers:
-            del plan.kept[server.name]
-            plan.replaced[server.name] = Replacement()
+def _drop_companions(plan: Plan, project: ComposeProject) -> None:
+    """Drops the containers that only a replaced server needs, such as ZooKeeper, unless another one uses them."""
+    companions = [each for support in SUPPORTS for each in support.companions.items()]
+    for service, image_suffix in companions:
+        kept = _kept_containers(plan, project)
+        servers = [container for container in kept if container.image_name.endswith(image_suffix)]
+        is_used = any(find_used(client, servers) for client in kept if client not in servers)
+        if service in plan.total.services and not is_used:
+            for server in servers:
+                del plan.kept[server.name]
+                plan.replaced[server.name] = Replacement()
 
 
 def _replace_load_balancers(plan: Plan, project: ComposeProject) -> None:
@@ -246,7 +268,7 @@ def _replace_load_balancers(plan: Plan, project: ComposeProject) -> None:
         parts = [plan.replaced.get(name, Replacement()) for name in balancer.depends_on]
         clusters = {part.cluster for part in parts}
         has_one_cluster = len(clusters) == 1 and "" not in clusters
-        if image_name(balancer) not in _LOAD_BALANCERS or not has_one_cluster:
+        if balancer.image_name not in _LOAD_BALANCERS or not has_one_cluster:
             continue
         if any(find_used(client, [balancer]) for client in _kept_containers(plan, project)):
             continue
@@ -258,18 +280,16 @@ def _replace_load_balancers(plan: Plan, project: ComposeProject) -> None:
             plan.replaced[balancer.name] = Replacement()
 
 
-def _replace_database_tools(plan: Plan, project: ComposeProject) -> None:
-    """Gives the server the addresses of its PgBouncer, and records the consoles among its clients."""
-    servers = [project.containers[name] for name, part in plan.replaced.items() if postgres.SERVICE in part.services]
+def _replace_database_tools(plan: Plan, project: ComposeProject, database: DatabaseSupport) -> None:
+    """Gives the server the addresses of its pooler, and records the consoles among its clients."""
+    servers = [project.containers[name] for name, part in plan.replaced.items() if database_of(part) is database]
     if not servers:
         return
     for tool in _kept_containers(plan, project):
-        if image_name(tool) in _DATABASE_CONSOLES:
+        if tool.image_name in database.consoles:
             plan.clients[tool.name] = [server.name for server in servers]
             continue
-        if "pgbouncer" not in image_name(tool):
-            continue
-        part = replace_pooler(tool, servers)
+        part = database.replace_pooler(tool, servers)
         if part is None:
             continue
         try:
@@ -278,20 +298,6 @@ def _replace_database_tools(plan: Plan, project: ComposeProject) -> None:
             del plan.kept[tool.name]
         except NotReplaceable as reason:
             plan.kept[tool.name] = str(reason)
-
-
-def _keep_minio_rules(plan: Plan, project: ComposeProject) -> None:
-    """Keeps MinIO's dialect and its verification of signatures, unless another container also serves an AWS API."""
-    servers = [name for name, part in plan.replaced.items() if _AWS_SERVICES.intersection(part.services)]
-    if {image_name(project.containers[name]) for name in servers} != {"minio"}:
-        return
-    settings = plan.total.settings
-    settings["objects.dialect"] = "minio"
-    # A job that was not converted can create further keys, which only development mode would accept.
-    keeps_minio_job = any(image_name(container) in _MINIO_IMAGES for container in _kept_containers(plan, project))
-    may_create_keys = keeps_minio_job or any(map(runs_mc_admin, project.containers.values()))
-    if all(key in settings for key in _AWS_KEYS) and not may_create_keys:
-        settings["dev.any_credentials"] = False
 
 
 def _choose_ports(plan: Plan, project: ComposeProject) -> None:

@@ -4,9 +4,10 @@ import os
 import shlex
 from collections.abc import Iterator
 
-from orrery.init.container import ComposeProject, Container
-from orrery.init.draft import Plan, Replacement, Task
+from orrery.init.draft import Plan
 from orrery.init.routes import find_used, proxy_hosts
+from plugin.images.container import ComposeProject, Container
+from plugin.images.replacement import Replacement, Task
 
 
 def report_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:

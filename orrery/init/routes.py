@@ -3,9 +3,9 @@
 import re
 from collections.abc import Iterable
 
-from orrery.init.applications import has_address, is_port_of, mentions
-from orrery.init.container import Container
 from orrery.init.mounted_files import find_host_names, read_mounted_variables
+from plugin.images.applications import has_address, is_port_of, mentions
+from plugin.images.container import Container
 
 DOCKER_HOST = re.compile(r"(?<![\w.-])(?:(?:host|gateway)\.(?:docker|containers)\.internal|172\.17\.0\.1)(?![\w.-])")
 """Matches the names by which a container reaches the machine that it runs on."""

@@ -5,10 +5,9 @@ Each job with services also becomes a container, which has the variables of the 
 
 import re
 import shlex
-from collections.abc import Mapping
-from itertools import pairwise
+from collections.abc import Iterator, Mapping
 
-from orrery.init.container import ComposeProject
+from plugin.images.container import ComposeProject
 from runtime.yaml_nodes import FILE_BYTES_MAX, LineError, Node
 
 _EXPRESSION = re.compile(r"\$\{\{([^{}]*+)\}\}|\$")
@@ -16,6 +15,20 @@ _SERVICE_PORT = re.compile(r"job\.services\.[\w-]++\.ports\['?([0-9]++)'?\]")
 _ALTERNATIVE = re.compile(r"(?:&&|\|\|) ?'([^']++)'")
 """Matches the text in `CONDITION && 'TEXT' || ''`, which makes a service optional, and in `VALUE || 'TEXT'`."""
 _FROM_OUTSIDE = re.compile(r"(?:secrets|vars)\.([A-Za-z_][A-Za-z0-9_]*+)")
+_OPTIONS = {
+    "-e": "environment",
+    "--env": "environment",
+    "-p": "ports",
+    "--publish": "ports",
+    "-v": "volumes",
+    "--volume": "volumes",
+    "--env-file": "env_file",
+    "--entrypoint": "entrypoint",
+    "-h": "hostname",
+    "--hostname": "hostname",
+    "--name": "container_name",
+}
+"""The key of a compose service for each option of `docker create`."""
 
 
 def is_workflow(root: Node) -> bool:
@@ -26,7 +39,7 @@ def is_workflow(root: Node) -> bool:
 def translate_workflow(root: Node, project: ComposeProject) -> Node:
     """Returns the root of the equivalent compose file. Raises LineError.
 
-    Of several services with one name, the first is used, because each job has its own.
+    A service that differs from an earlier job's service of the same name is named `NAME of job JOB`.
     """
     project.is_workflow = True
     services: dict[str, Node] = {}
@@ -37,15 +50,36 @@ def translate_workflow(root: Node, project: ComposeProject) -> Node:
         variables = _entries(root, "env") | _entries(job, "env")
         for name, node in variables.items():
             context[f"env.{name}"] = _translate(node, context)
+        links = []
         for name, service in listed.items():
             fields = _translate_service(service, context)
             if fields["image"].value:  # An empty image disables a service.
-                services.setdefault(name, Node(service.line, fields))
+                unique_name = _add_service(services, name, job_name, Node(service.line, fields))
+                links.append(Node(service.line, f"{unique_name}:{name}"))
         if listed:
-            clients[f"job {job_name}"] = _translate_job(job, variables, context)
+            clients[f"job {job_name}"] = _translate_job(job, variables, context, links)
     if not services:
         raise LineError(root.line, "no job of this workflow has `services`")
     return Node(root.line, {"services": Node(root.line, services | clients)})
+
+
+def _add_service(services: dict[str, Node], name: str, job_name: str, service: Node) -> str:
+    """Adds a job's service unless an earlier job has an equal one. Returns its key in `services`."""
+    for key, earlier in services.items():
+        has_same_name = key.partition(" ")[0] == name
+        if has_same_name and _without_lines(earlier) == _without_lines(service):
+            return key
+    key = f"{name} of job {job_name}" if name in services else name
+    services[key] = service
+    return key
+
+
+def _without_lines(node: Node) -> object:
+    if isinstance(node.value, dict):
+        return {key: _without_lines(item) for key, item in node.value.items()}
+    if isinstance(node.value, list):
+        return [_without_lines(item) for item in node.value]
+    return node.value
 
 
 def _translate_service(service: Node, context: Mapping[str, Node]) -> dict[str, Node]:
@@ -58,17 +92,36 @@ def _translate_service(service: Node, context: Mapping[str, Node]) -> dict[str, 
         words = shlex.split(options.value) if isinstance(options.value, str) else []
     except ValueError as error:
         raise LineError(options.line, f"invalid options: {str(error).lower()}") from error
-    for option, argument in pairwise(words):
-        if option in ("-e", "--env"):
-            name, _, value = argument.partition("=")
-            variables[name] = Node(options.line, value)
-        elif option == "--entrypoint":
-            fields["entrypoint"] = Node(options.line, argument)
+    for key, argument in _parse_options(words):
+        if key == "environment":
+            name, equals, value = argument.partition("=")
+            variables[name] = Node(options.line, value if equals else None)
+        elif key in ("ports", "volumes", "env_file"):
+            earlier = fields[key].value if key in fields else None
+            entries = earlier if isinstance(earlier, list) else []
+            fields[key] = Node(options.line, [*entries, Node(options.line, argument)])
+        else:
+            fields[key] = Node(options.line, argument)
     fields["environment"] = Node(service.line, variables)
     return fields
 
 
-def _translate_job(job: Node, variables: Mapping[str, Node], context: Mapping[str, Node]) -> Node:
+def _parse_options(words: list[str]) -> Iterator[tuple[str, str]]:
+    """Yields the key and the argument of each of the `_OPTIONS`, from `-p X`, `-pX`, `-p=X` and the long forms."""
+    remaining = iter(words)
+    for word in remaining:
+        if word.startswith("--"):
+            option, _, argument = word.partition("=")
+        else:
+            option = word[:2]
+            argument = word[2:].removeprefix("=")
+        if word in _OPTIONS:
+            argument = next(remaining, "")
+        if option in _OPTIONS:
+            yield _OPTIONS[option], argument
+
+
+def _translate_job(job: Node, variables: Mapping[str, Node], context: Mapping[str, Node], links: list[Node]) -> Node:
     given = _mapping(job, "a job")
     environment = dict(variables)
     steps = given.get("steps", job).value
@@ -77,7 +130,7 @@ def _translate_job(job: Node, variables: Mapping[str, Node], context: Mapping[st
             environment |= _entries(step, "env")
     fields = {
         "volumes": Node(job.line, ".:/workspace"),
-        "depends_on": Node(job.line, _entries(job, "services")),
+        "links": Node(job.line, links),
         "environment": Node(job.line, {name: _translate(node, context) for name, node in environment.items()}),
     }
     if "container" not in given:

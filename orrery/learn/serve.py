@@ -30,7 +30,8 @@ from orrery.learn.workspace import read_code, started_lessons
 from orrery.supervision import fork_server, layout, processes
 from orrery.supervision.keys import create_key_file
 from orrery.supervision.processes import ChildProcess
-from orrery.supervision.supervisor import NodeFailed, Supervisor
+from orrery.supervision.readiness import NodeFailed
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
 from plugin.local.state import ClusterDirectory, ClusterState

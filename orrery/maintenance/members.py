@@ -120,7 +120,7 @@ def _count_nodes(state: ClusterState, service: str) -> int:
 def _require_resizable(state: ClusterState, service: str) -> None:
     if service not in state.services:
         raise OperatorError(f"this cluster has no {service!r}; it has: {', '.join(state.services)}", code=2)
-    if SERVICES[service].runs_external_server:
+    if SERVICES[service].external:
         raise OperatorError(f"{service} has a fixed number of members; nodes cannot be added or removed", code=2)
     if state.profile == "small":
         raise OperatorError("a cluster of --profile small is one process; nodes cannot be added or removed", code=2)
@@ -143,7 +143,7 @@ def unused_node_names(state: ClusterState, service: str) -> list[str]:
 
 def _require_replicated(name: str) -> None:
     spec = SERVICES.get(name.rpartition("-")[0])
-    if spec is not None and spec.runs_external_server:
+    if spec is not None and spec.external:
         raise OperatorError(f"{spec.name} has a fixed number of members; nodes cannot be added or removed", code=2)
     if spec is not None and not spec.has_members:
         raise OperatorError(f"{name} is not a node of a replicated service: start or stop its process", code=2)

@@ -30,7 +30,8 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     from orrery.backup.service import service_backup
     from orrery.cli.commands import confirm
     from orrery.maintenance.recover_shards import MOVE, has_moved_shards, last_write, recover_shards
-    from orrery.supervision.supervisor import Supervisor, unready_reason
+    from orrery.supervision.readiness import unready_reason
+    from orrery.supervision.supervisor import Supervisor
     from plugin.errors import OperatorError
     from plugin.local.nodes import resolve_node
     from plugin.local.state import ClusterDirectory
@@ -43,7 +44,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     state = directory.require_state()
     spec = resolve_node(state, node).service
     service = spec.name
-    if spec.runs_external_server:
+    if spec.external:
         advice = f"after `orrery stop {node}` and `orrery start {service}`, the members without data copy it"
         raise OperatorError(f"{service} has no Raft log to recover; {advice}", code=2)
     nodes = [name for name, node_state in state.nodes.items() if node_state.service == service]

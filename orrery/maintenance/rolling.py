@@ -5,7 +5,8 @@ from collections.abc import Sequence
 
 from orrery.cli.node_selection import find_leader
 from orrery.monitoring.status import fetch_placement
-from orrery.supervision.supervisor import POLL_S, ProgressCallback, Supervisor, unready_reason
+from orrery.supervision.readiness import reject_old_nodes, unready_reason
+from orrery.supervision.supervisor import POLL_S, ProgressCallback, Supervisor
 from plugin.errors import OperatorError
 from plugin.local.nodes import resolve_node
 from plugin.local.state import ClusterState
@@ -20,6 +21,7 @@ def rolling_restart(supervisor: Supervisor, names: Sequence[str], report: Progre
     cost its service the quorum.
     """
     state = supervisor.directory.require_state()
+    reject_old_nodes(state)
     unique = dict.fromkeys(state.colocated_nodes(name)[0] for name in names)  # One node for each process.
     ordered = sorted(unique, key=lambda name: state.nodes[name].is_active)
     returning = [name for name in ordered if not state.nodes[name].is_active]

@@ -26,7 +26,7 @@ from orrery.monitoring.placement_status import (
 )
 from orrery.monitoring.registry_health import RegistryHealth, fetch_registry_health
 from orrery.supervision.layout import pending_settings
-from orrery.supervision.supervisor import unready_reason
+from orrery.supervision.readiness import unready_reason
 from plugin.admin_client import Unreachable, admin_request
 from plugin.local.liveness import is_alive, is_process_suspended
 from plugin.local.nodes import cluster_nodes

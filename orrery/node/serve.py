@@ -9,15 +9,17 @@ from functools import lru_cache
 from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES, config_class, find_spec, require_installed, service_class
+from cluster.deployment.variables import variable_names
+from cluster.external.directory import has_stop_progressed
 from cluster.service import Service, ServiceConfig
 from cluster.service import run as run_service
 from cluster.service.colocation import StartupCoordinator
-from cluster.spec import CERTIFICATE_VARIABLES, FAULT_VARIABLES
 from orrery.node.log_file import LogFile
 from plugin.value_files import resolve_value_files
 from runtime.config import PREFIX, iter_values, load
 from runtime.logs import LOG_IDENTITY, configure_logs
 from runtime.loopback import is_loopback
+from runtime.platform import restrict_to_owner
 from runtime.process import StopSignal, run_process
 from runtime.real.text_file import decode_text
 
@@ -29,17 +31,12 @@ CACHED_CONFIGS_MAX = 64
 RESERVED = {
     "ORRERY_COMMAND",
     "ORRERY_CONFIG",
-    "ORRERY_CONSOLE_URL",
     "ORRERY_DATA_DIR",
     "ORRERY_HTTP_PROXY",
     "ORRERY_PEERS",
     "ORRERY_PORT_RANGE",
-    "ORRERY_TOKEN",
-}.union(
-    CERTIFICATE_VARIABLES,
-    FAULT_VARIABLES,
-    (variable.name for spec in SERVICES.values() for variable in spec.environment),
-)
+    *variable_names(SERVICES),
+}
 """Environment variables that are not settings: `orrery env` exports them, or the command itself reads them."""
 
 
@@ -72,6 +69,8 @@ def serve_all(
     try:
         rotated_log = LogFile(log_file) if log_file is not None else None
         loaded = [load_service(service, file, environment, insecure=insecure) for service, file in wanted]
+        for _, config in loaded:
+            _make_private(config.data_dir)
         first_service, _ = wanted[0]
         _, first_config = loaded[0]
         configure_logs(first_service, first_config.node, level=first_config.log.level.upper())
@@ -98,7 +97,21 @@ def serve_all(
             if rotated_log is not None:
                 rotated_log.stop()
 
-    return run_process(run, STOP_S_MAX)
+    def is_saving() -> bool:
+        return any(
+            SERVICES[kind.name].external and has_stop_progressed(Path(config.data_dir), STOP_S_MAX)
+            for kind, config in loaded
+        )
+
+    return run_process(run, STOP_S_MAX, is_saving)
+
+
+def _make_private(data_dir: str) -> None:
+    """Creates a data directory that only its owner can read, because the logs in it hold keys and passwords."""
+    if data_dir:
+        with suppress(OSError):  # The service reports a directory that it cannot create.
+            os.makedirs(data_dir, exist_ok=True)  # noqa: PTH103
+        restrict_to_owner(data_dir)
 
 
 def service_needs(services: Sequence[str]) -> dict[str, set[str]]:
@@ -150,7 +163,7 @@ def load_service(
     spec = find_spec(service)
     require_installed(spec, is_alone=True)
     config = resolve_value_files(read_config(service, file, environment))
-    if spec.runs_external_server:
+    if spec.has_external_replication:
         members = getattr(config, spec.name).members
         require_installed(spec, is_alone=len(members) <= 1)
     if not insecure and config.tls.client_certificates != "required":

@@ -11,6 +11,7 @@ import shutil
 from collections.abc import Mapping
 from pathlib import Path
 
+from cluster.deployment.catalog import SERVICES
 from plugin.errors import OperatorError
 from runtime.terminal import print_error
 
@@ -58,9 +59,6 @@ done
 """
 """Shell code that sets `api` to the first argument that is neither an option nor an option's value."""
 _API_VARIABLE = re.compile("AWS_ENDPOINT_URL_([A-Z][A-Z0-9_]*+)")
-_OWN_APIS = ("S3", "S3_CONTROL", "SQS", "DYNAMODB", "DYNAMODB_STREAMS", "SCHEDULER")
-_NOTIFICATIONS_APIS = ("SNS", "SES", "SESV2")
-"""A cluster without the notifications service leaves these to another emulator."""
 _COMMANDS = {
     "CLOUDWATCH_LOGS": "logs",
     "COGNITO_IDENTITY_PROVIDER": "cognito-idp",
@@ -121,7 +119,11 @@ def _wrapper_scripts(cli: str, endpoint: str, environment: Mapping[str, str], *,
 def _choose_endpoint(endpoint: str, environment: Mapping[str, str]) -> str:
     """Returns shell code that sets `endpoint` for the API that the arguments name."""
     code = f"endpoint={shlex.quote(endpoint)}\n"
-    served_apis = _OWN_APIS + (_NOTIFICATIONS_APIS if "ORRERY_MAIL_URL" in environment else ())
+    served_apis: list[str] = []
+    for spec in SERVICES.values():
+        is_running = any(each.name in environment for each in spec.environment if each.name.startswith("ORRERY_"))
+        if is_running or not spec.shares_name:  # Otherwise its variables may name another emulator.
+            served_apis += spec.aws_sdk_ids
     exceptions = []
     for name, url in environment.items():
         match = _API_VARIABLE.fullmatch(name)

@@ -1,6 +1,8 @@
-"""Decides which project file applies to a cluster, and records which of its seed steps have run."""
+"""Decides which project file applies to a cluster, and records what the file has given and seeded."""
 
+from collections.abc import Collection
 from pathlib import Path
+from typing import Any, Self
 
 import msgspec
 
@@ -8,9 +10,34 @@ from orrery.project.file import Project, load_project
 from plugin.errors import OperatorError
 from plugin.local.discovery import DATA_DIR, PROJECT_FILE, is_project_file, locate
 from plugin.local.state import ClusterDirectory, write_atomically
+from plugin.resources import KINDS, Resource
 from runtime.terminal import print_error
 
 RECORD_FILE = "orrery-project.json"
+
+
+class Applied(msgspec.Struct):
+    """The parts of a cluster's configuration that came from its project file."""
+
+    options: list[str] = []
+    """`dev` and `ports`, if the file gave them."""
+    settings: list[tuple[str, str]] = []
+    """The service and the dotted path of each setting."""
+    create: dict[str, list[dict[str, Any]]] = {}
+    """The resources, by their key in `[create]`."""
+    has_auto_ports: bool = False
+    """Whether the last `--ports` was `auto`, which keeps a second checkout off the file's ports."""
+
+    def resources(self) -> list[Resource]:
+        """Returns the resources in the order of their creation."""
+        return [msgspec.convert(each, kind) for key, kind in KINDS.items() for each in self.create.get(key, ())]
+
+    def with_resources(self, resources: Collection[Resource]) -> Self:
+        """Returns a copy that has these resources."""
+        create = {}
+        for key, kind in KINDS.items():
+            create[key] = [msgspec.to_builtins(each) for each in resources if isinstance(each, kind)]
+        return msgspec.structs.replace(self, create=create)
 
 
 class ProjectRecord(msgspec.Struct):
@@ -20,6 +47,8 @@ class ProjectRecord(msgspec.Struct):
     """The project file with which the cluster was created."""
     seeded: list[str] | None = None
     """The seed steps that have succeeded. None if no step is left to run."""
+    applied: Applied | None = None
+    """None if the cluster has no file, or only releases before 0.7 have applied it."""
 
 
 def load_record(directory: ClusterDirectory) -> ProjectRecord:
@@ -45,11 +74,22 @@ def save_record(directory: ClusterDirectory, record: ProjectRecord) -> None:
 def record_new_cluster(directory: ClusterDirectory, project: Project | None) -> None:
     """Records the project of a cluster that has no data yet, and that all its seed steps are left to run."""
     has_steps = project is not None and bool(project.init or project.commands)
-    save_record(directory, ProjectRecord(str(project.path) if project else "", [] if has_steps else None))
+    applied = load_record(directory).applied  # The state keeps its settings after a failed first start.
+    if applied is None and project is not None:
+        applied = Applied()
+    save_record(directory, ProjectRecord(str(project.path) if project else "", [] if has_steps else None, applied))
     if has_steps or (project is not None and project.resources):
         directory.init_marker.touch()
     else:
         directory.init_marker.unlink(missing_ok=True)
+
+
+def is_edited_after_record(directory: ClusterDirectory, project: Project) -> bool:
+    """Returns whether the cluster was created with a project file, and the file may have changed since."""
+    try:
+        return project.path.stat().st_mtime > (directory.root / "config" / RECORD_FILE).stat().st_mtime
+    except FileNotFoundError:
+        return False
 
 
 def project_of_cluster(directory: ClusterDirectory) -> Project | None:

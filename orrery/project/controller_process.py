@@ -9,10 +9,12 @@ from contextlib import redirect_stdout, suppress
 from pathlib import Path
 from typing import IO, Any
 
-from orrery.addresses.namespaces import MountNamespace
 from orrery.cli.command_parser import CONTROLLER
 from orrery.project.private_hosts import NO_NAMESPACE, cover_hosts_file, read_host_names
+from orrery.testing.namespaces import MountNamespace
+from orrery.testing.private_network import PortConflictError, enter_private_network
 from plugin.errors import OperatorError
+from runtime.terminal import print_error
 
 
 class ControllerProcess:
@@ -25,35 +27,57 @@ class ControllerProcess:
         cluster and its commands.
         """
         self.data_dir = ""
-        self.hosts_warning = ""
-        """The warning about the names in `[hosts]` that do not resolve, or empty. It is also among the messages."""
+        self.notices: list[str] = []
+        """The messages about the private network, and about names in `[hosts]`. They also go to `log`."""
+        self._log = log
         self._project_dir = project_dir
         self._host_names = read_host_names(Path(project_dir))
         self._namespace: MountNamespace | None = None
         if self._host_names:
             with suppress(OSError):
                 self._namespace = MountNamespace()
-        self._process = subprocess.Popen(
+        self._process = self._start_process()
+
+    def _start_process(self) -> "subprocess.Popen[bytes]":
+        return subprocess.Popen(
             [sys.executable, "-P", "-m", "orrery.main", CONTROLLER],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            stderr=log,
+            stderr=self._log,
             start_new_session=True,
         )
 
     def start_cluster(
         self, *, port_base: int | str | None, timeout: float, console: bool = False, **options: object
     ) -> dict[str, str]:
-        """Starts a cluster with the options of `add_cluster_arguments`, and returns the environment for commands."""
-        port_base = None if port_base == "auto" else port_base
-        self.data_dir = self.request(
-            "create", port_base=port_base, timeout_s=timeout, project_dir=self._project_dir, has_command=True, **options
-        )
+        """Starts a cluster with the options of `add_cluster_arguments`, and returns the environment for commands.
+
+        If another server has a fixed port, the calling thread moves into a private network.
+        """
+        options["port_base"] = None if port_base == "auto" else port_base
+        options |= {"timeout_s": timeout, "project_dir": self._project_dir, "has_command": True}
+        network = None
+        try:
+            self.data_dir = self.request("create", claims_ports=True, **options)
+        except PortConflictError as conflict:
+            self.close()
+            try:
+                network = enter_private_network(conflict)
+            except OSError as error:
+                raise OperatorError(str(error), code=2) from error
+            if network is not None:
+                self.notices.append(network.notice)
+                if self._log is None:
+                    print_error(network.notice)
+            self._process = self._start_process()
+            self.data_dir = self.request("create", **options)
         if self._host_names:
             self._add_host_names()
         self.request("up")
         if console:
             url = self.request("start_console")
+            if network is not None:
+                url = network.publish(url)
             print(f"Console: {url}", file=sys.stderr, flush=True)
         return dict(self.request("prepare_command"))
 
@@ -64,7 +88,7 @@ class ControllerProcess:
             addresses, problems = self.request("assign_host_addresses")
             problems |= cover_hosts_file(self._namespace, addresses, Path(self.data_dir, "hosts"))
         if problems:
-            self.hosts_warning = self.request("warn_about_hosts", problems=problems)
+            self.notices += self.request("warn_about_hosts", problems=problems).splitlines()
 
     def notify(self, operation: str, **arguments: object) -> None:
         """Sends a request whose response is ignored."""
@@ -75,6 +99,8 @@ class ControllerProcess:
         self._send(1, operation, arguments)
         for line in self._process.stdout or ():
             request_id, error, result = json.loads(line)
+            if request_id and error and result and arguments.get("claims_ports"):
+                raise PortConflictError(error, **result)
             if request_id and error:
                 raise OperatorError(error, code=2 if operation == "create" else 1)
             if request_id:

@@ -14,6 +14,7 @@ NESTING_MAX = 16
 EXPANDED_CHARACTERS_MAX = 1 << 20
 
 _NAME = re.compile(r"[A-Za-z_]\w*+", re.ASCII)
+_BARE_REFERENCE = re.compile(r"\$(?:\$|([A-Za-z_]\w*+))", re.ASCII)
 _OPERATOR = re.compile(r":?[-+?]")
 _ASSIGNMENT = re.compile(
     r"""[ \t]*+(?:export[ \t]++)?(?P<name>[\w.\[\]-]++)[ \t]*+[=:][ \t]*+
@@ -22,6 +23,12 @@ _ASSIGNMENT = re.compile(
 )
 _WITHOUT_VALUE = re.compile(r"(?:export[ \t]++)?(?P<name>[\w.-]*+)|#.*+")
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", "$": "$$", '"': '"', "\\": "\\"}
+
+
+class Required(str):  # noqa: SLOT000 - a subclass of str cannot have a slot
+    """The name of a variable that `${NAME:?text}` requires."""
+
+    text: str
 
 
 def interpolate(text: str, variables: Mapping[str, str], unset: list[str]) -> str:
@@ -80,11 +87,15 @@ def _expand_braces(
     operator = operator_match[0]
     unset_in_word: list[str] = []
     word, position = _expand(text, operator_match.end(), variables, unset_in_word, depth + 1)
-    if operator.endswith("?"):
-        return _look_up(name, variables, unset), position
     value = variables.get(name, "")
     # With a colon, an empty variable counts as unset.
     has_value = bool(value) if operator.startswith(":") else name in variables
+    if operator.endswith("?"):
+        if not has_value:
+            required = Required(name)
+            required.text = word
+            unset.append(required)
+        return value, position
     # After `+`, the word replaces a value. After `-`, it is the default.
     uses_word = has_value if operator.endswith("+") else not has_value
     if uses_word:
@@ -105,28 +116,45 @@ def parse_raw_env_file(text: str) -> dict[str, str]:
     return {name: value for name, equals, value in lines if equals and not name.startswith("#")}
 
 
-def read_env_file(path: Path, variables: Mapping[str, str], problems: list[str]) -> dict[str, str]:
-    """Returns the assignments of a file, and appends its invalid lines to `problems`. Raises OSError or ValueError."""
+def read_env_file(
+    path: Path, variables: Mapping[str, str], problems: list[str], warnings: list[str] | None = None
+) -> dict[str, str]:
+    """Returns the assignments of a file, and appends its invalid lines to `problems`. Raises OSError or ValueError.
+
+    With `warnings`, the values are read for an application, as in `parse_env_file`.
+    """
     text = decode_text(read_bytes_blocking(str(path), FILE_BYTES_MAX), str(path))
     causes: dict[int, str] = {}
-    assignments = parse_env_file(text, variables, causes)
+    notes: dict[int, str] | None = None if warnings is None else {}
+    assignments = parse_env_file(text, variables, causes, notes)
+    if warnings is not None and notes:
+        warnings += [f"{path}, line {line}: {note}" for line, note in notes.items()]
     problems += [f"{path}, line {line}: {cause}" for line, cause in causes.items()]
     return assignments
 
 
-def read_dotenv(directory: Path, environment: Mapping[str, str]) -> dict[str, str]:
+def read_dotenv(directory: Path, environment: Mapping[str, str], warnings: list[str] | None = None) -> dict[str, str]:
     """Returns the variables of a directory's `.env`. It is optional, and may have another program's syntax."""
     if os.path.isfile(directory / DOTENV):  # noqa: PTH113 - it never raises
         with suppress(OSError, ValueError):
-            return read_env_file(directory / DOTENV, environment, [])
+            return read_env_file(directory / DOTENV, environment, [], warnings)
     return {}
 
 
-def parse_env_file(text: str, variables: Mapping[str, str], problems: dict[int, str] | None = None) -> dict[str, str]:
+def parse_env_file(
+    text: str,
+    variables: Mapping[str, str],
+    problems: dict[int, str] | None = None,
+    warnings: dict[int, str] | None = None,
+) -> dict[str, str]:
     """Returns the assignments of a `.env` file, whose values can refer to `variables` and to earlier lines.
 
     A line with only a name takes its value from `variables`. `problems` gets the cause for each line that compose
     rejects. A cause never quotes a value, which may be a secret.
+
+    With `warnings`, the values are read for an application. A `$NAME` that is not set then stays in the value, as in
+    dotenv libraries, because it is usually part of a key or a hash. A `${NAME}` that is not set causes a warning, and
+    a `${NAME:?text}` a problem.
     """
     if problems is None:
         problems = {}
@@ -145,7 +173,10 @@ def parse_env_file(text: str, variables: Mapping[str, str], problems: dict[int, 
             name = assignment["name"]
             if not _has_balanced_quotes(assignment, text[assignment.end() : end]):
                 problems[line] = f"the value of {name[:64]} has no closing quote, or has text after it"
-            assignments[name] = _assigned_value(assignment, scope)
+            unset: list[str] = []
+            assignments[name] = _assigned_value(assignment, scope, unset, keeps_unset=warnings is not None)
+            if warnings is not None:
+                _report_unset(unset, line, problems, warnings)
             if name not in variables:  # In later references, `variables` take precedence over the file.
                 scope[name] = assignments[name]
         elif bare := _WITHOUT_VALUE.fullmatch(statement.strip()):
@@ -164,7 +195,21 @@ def _has_balanced_quotes(assignment: re.Match[str], rest_of_line: str) -> bool:
     return rest_of_line.strip()[:1] in ("", "#")
 
 
-def _assigned_value(assignment: re.Match[str], variables: Mapping[str, str]) -> str:
+def _report_unset(names: list[str], line: int, problems: dict[int, str], warnings: dict[int, str]) -> None:
+    for name in names:
+        if isinstance(name, Required):
+            problems[line] = f"{name[:64]} is required: {name.text[:200] or 'set it in your shell'}"
+        else:
+            warnings[line] = f"{name[:64]} is not set, so it is replaced with an empty string"
+
+
+def _assigned_value(
+    assignment: re.Match[str], variables: Mapping[str, str], unset: list[str], *, keeps_unset: bool
+) -> str:
+    def escape_unset(reference: re.Match[str]) -> str:
+        is_unset = reference[1] is not None and reference[1] not in variables
+        return f"${reference[0]}" if is_unset else reference[0]
+
     if assignment["single"] is not None:
         return assignment["single"].replace("\\'", "'")
     if assignment["double"] is not None:
@@ -172,6 +217,7 @@ def _assigned_value(assignment: re.Match[str], variables: Mapping[str, str]) -> 
     else:
         value = assignment["plain"].partition(" #")[0].strip()
     try:
-        return interpolate(value, variables, [])
+        template = _BARE_REFERENCE.sub(escape_unset, value) if keeps_unset else value
+        return interpolate(template, variables, unset)
     except ValueError:
         return value  # The file also serves other programs, whose syntax may differ.

@@ -28,7 +28,7 @@ from orrery.project.templates import find_references, is_variable_name
 from orrery.supervision import layout
 from plugin.errors import OperatorError
 from plugin.local.discovery import PROJECT_BYTES_MAX, PROJECT_FILE
-from plugin.resources import KINDS, Database, Queue, QueueSubscription, Resource, SnsTopic
+from plugin.resources import KINDS, Database, Queue, QueueSubscription, Resource, SnsTopic, service_of
 from runtime.real.text_file import decode_text, read_bytes_blocking
 from runtime.toml import parse_toml
 from runtime.toml_lines import KeyPath, key_lines
@@ -102,7 +102,7 @@ class Project:
 
 
 def load_project(path: Path) -> Project:
-    """Reads a project file in UTF-8 or UTF-16. Raises OperatorError."""
+    """Reads a project file. Raises OperatorError."""
     try:
         text = decode_text(read_bytes_blocking(str(path), PROJECT_BYTES_MAX), str(path))
     except OSError as error:
@@ -149,7 +149,7 @@ def parse_project(text: str, path: Path = Path(PROJECT_FILE), environment: Mappi
 
 def _load_env_files(project: Project, names: list[str], environment: Mapping[str, str]) -> None:
     directory = project.path.parent
-    project.variables = read_dotenv(directory, environment)
+    project.variables = read_dotenv(directory, environment, [])
     scope = project.variables | dict(environment)
     for index, name in enumerate(names):
         key_path = ("env_file", index)
@@ -158,7 +158,7 @@ def _load_env_files(project: Project, names: list[str], environment: Mapping[str
             continue
         problems: list[str] = []
         try:
-            project.loaded |= read_env_file(directory / name, project.loaded | scope, problems)
+            project.loaded |= read_env_file(directory / name, project.loaded | scope, problems, project.warnings)
         except (OSError, ValueError) as error:
             raise project.error(key_path, str(error)) from error
         if problems:
@@ -265,7 +265,7 @@ def _parse_hosts(project: Project, table: Mapping[str, object]) -> None:
             raise project.error(key_path, f"{shown!r} appears twice in [hosts]")
         is_table_of_ports = isinstance(value, dict) and not any(isinstance(each, dict) for each in value.values())
         if not is_table_of_ports or not value:
-            problem = f"{shown} must be a table such as {{ postgres = 5432 }}; a name with dots needs quotes"
+            problem = f"{shown} must be a table such as {{ etcd = 2379 }}; a name with dots needs quotes"
             raise project.error(key_path, problem)
         try:
             ports = parse_port_table(_require(project, key_path, value, dict))
@@ -301,7 +301,7 @@ def _parse_create(project: Project, table: Mapping[str, object]) -> None:
         values = _require(project, ("create", key), table.get(key, []), list)
         for index, value in enumerate(values):
             key_path = ("create", key, index)
-            _require_service(project, key_path, kind.service, f"create.{key}")
+            _require_service(project, key_path, service_of(kind), f"create.{key}")
             resource = _parse_resource(project, key_path, value, kind)
             project.resources[key_path] = resource
             if resource.name in names:
@@ -381,7 +381,7 @@ def _parse_settings(project: Project, table: Mapping[str, Any]) -> None:
         name = _setting_name(key_path)
         if name in KEYS:
             raise project.error(key_path, f"{name} must come before the first [table]")
-        text = setting_with_service_name(f"{name}={_setting_text(value)}")
+        text = setting_with_service_name(f"{name}={setting_text(value)}")
         try:
             parse_settings([text])
         except OperatorError as error:
@@ -427,7 +427,7 @@ def _flatten(table: Mapping[str, Any], key_path: KeyPath) -> Iterator[tuple[KeyP
 
 
 def _is_setting(key_path: KeyPath, value: Mapping[str, object]) -> bool:
-    text = setting_with_service_name(f"{_setting_name(key_path)}={_setting_text(value)}")
+    text = setting_with_service_name(f"{_setting_name(key_path)}={setting_text(value)}")
     try:
         parse_settings([text])
     except OperatorError:
@@ -435,11 +435,12 @@ def _is_setting(key_path: KeyPath, value: Mapping[str, object]) -> bool:
     return True
 
 
-def _setting_text(value: object) -> str:
+def setting_text(value: object) -> str:
+    """Returns a setting's value in the form of `--set`."""
     if isinstance(value, dict):
-        return ",".join(f"{key}={_setting_text(item)}" for key, item in value.items())
+        return ",".join(f"{key}={setting_text(item)}" for key, item in value.items())
     if isinstance(value, list):
-        items = [_setting_text(item) for item in value]
+        items = [setting_text(item) for item in value]
         needs_quotes = any("," in item or item.endswith(" ") for item in items)
         return json.dumps(items, ensure_ascii=False) if needs_quotes else ",".join(items)
     return str(value).lower() if isinstance(value, bool) else str(value)

@@ -48,8 +48,8 @@ def describe_unresolved(project: Project, problems: Mapping[str, str]) -> str:
 
 def _advise(project: Project, name: str, variables: Mapping[str, str]) -> str:
     # The import takes long, and most systems never need it.
-    from orrery.init.applications import has_address
-    from orrery.init.container import Container
+    from plugin.images.applications import has_address
+    from plugin.images.container import Container
 
     server = Container(name, host_names=[name])
     users = [variable for variable, value in variables.items() if has_address(variable, value, server)]

@@ -9,12 +9,13 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from cluster.deployment.catalog import SERVICES
 from plugin.errors import OperatorError
 from plugin.local.nodes import cluster_nodes, cluster_ports
 from plugin.local.state import ClusterState
 from runtime.loopback import is_loopback
 
-GATEWAY = "gateway"
+PROXY_SERVICE = next(name for name, spec in SERVICES.items() if spec.proxies_http)
 _HOOKS = Path(__file__).with_name("http_hooks")
 
 
@@ -26,12 +27,12 @@ def require_plain_loopback(host: str, *, secure: bool) -> None:
 
 def hook_variables(state: ClusterState, environment: Mapping[str, str]) -> dict[str, str]:
     """Returns the variables that load the hooks into the Python and Node processes of a command."""
-    gateway = next(node for node in cluster_nodes(state) if node.service.name == GATEWAY)
+    proxy = next(node for node in cluster_nodes(state) if node.service.proxies_http)
     import_paths = (str(_HOOKS), environment.get("PYTHONPATH"))
     preload = json.dumps(str(_HOOKS / "preload.cjs"), ensure_ascii=False)
     node_options = (f"--require {preload}", environment.get("NODE_OPTIONS"))
     return {
-        "ORRERY_HTTP_PROXY": f"http://{gateway.address('client')}",
+        "ORRERY_HTTP_PROXY": f"http://{proxy.address('client')}",
         "_ORRERY_CLUSTER_PORTS": ",".join(map(str, cluster_ports(state))),
         "PYTHONPATH": os.pathsep.join(filter(None, import_paths)),
         "NODE_OPTIONS": " ".join(filter(None, node_options)),

@@ -15,7 +15,6 @@ import site
 import subprocess
 import sys
 import tempfile
-from codecs import BOM_UTF8
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from mmap import ACCESS_READ, mmap
@@ -25,6 +24,8 @@ from urllib.parse import urlsplit
 
 from orrery.project.aws_cli import write_wrappers
 from orrery.project.file import Project
+from plugin.errors import OperatorError
+from runtime.real.text_file import to_utf8
 from runtime.terminal import print_error
 from runtime.toml_lines import KeyPath
 
@@ -236,7 +237,7 @@ def correct_scripts(scripts: Sequence[InitScript], environment: Mapping[str, str
         arguments: set[bytes] = set()
         while pending:
             path = pending.pop()
-            text = _corrected(path.read_bytes(), folder, environment)
+            text = _corrected(path, folder, environment)
             path.write_bytes(text)
             corrected.add(path)
             for argument in set(_SOURCED.findall(text)) - arguments:
@@ -272,9 +273,13 @@ def find_localstack_port(
     return None
 
 
-def _corrected(text: bytes, folder: Path, environment: Mapping[str, str]) -> bytes:
-    """Corrects line endings, the byte order mark, container paths and URLs. The paths must not need quotes."""
-    text = text.removeprefix(BOM_UTF8).replace(b"\r\n", b"\n")
+def _corrected(file: Path, folder: Path, environment: Mapping[str, str]) -> bytes:
+    """Returns a file with its encoding, line endings, container paths and URLs corrected. No path may need quotes."""
+    try:
+        text = to_utf8(file.read_bytes(), str(file))
+    except ValueError as error:
+        raise OperatorError(str(error)) from error
+    text = text.replace(b"\r\n", b"\n")
     if endpoint := environment.get("AWS_ENDPOINT_URL"):
         text = _with_endpoint(_OLD_HEALTH_PATH.sub(b"/_localstack/health", text), endpoint)
     text = _ROOT_HOME.sub(lambda _: os.fsencode(environment["HOME"]), text)
@@ -284,7 +289,7 @@ def _corrected(text: bytes, folder: Path, environment: Mapping[str, str]) -> byt
 def script_command(script: InitScript, environment: Mapping[str, str]) -> list[str]:
     """Writes a script's corrected copy, and returns the command that runs it without an execute bit or shebang line."""
     path = script.path
-    text = _corrected(script.original.read_bytes(), script.folder, environment)
+    text = _corrected(script.original, script.folder, environment)
     path.parent.mkdir(parents=True, exist_ok=True)  # An earlier script may have removed it.
     path.write_bytes(text)
     search_path = environment.get("PATH", os.defpath)

@@ -6,6 +6,7 @@ Most scripts ignore a command's failure and exit with 0, so the calls are taken 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from cluster.deployment.catalog import protocols_with
 from cluster.pipeline.core import UNKNOWN
 from cluster.pipeline.log_entry import LogEntry
 from orrery.requests.cluster_log import cluster_logs
@@ -50,8 +51,8 @@ def _missing_call(entry: LogEntry) -> str:
         return ""
     if entry.operation != UNKNOWN:
         return f"{entry.protocol} {entry.operation}"
-    if entry.protocol == "s3":  # Its resource is the bucket or the object. That of the others names the operation.
-        return f"an s3 operation on {resource}"
+    if entry.protocol in protocols_with("blobs"):  # The resource of the others names the operation.
+        return f"an {entry.protocol} operation on {resource}"
     return f"{entry.protocol} {resource}"
 
 

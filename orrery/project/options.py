@@ -2,9 +2,10 @@
 
 from collections.abc import Sequence
 from contextlib import chdir
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from cluster.deployment.catalog import SERVICES, default_services, implied_settings, service_name
+from cluster.deployment.variables import PASSWORD_SETTINGS
 from net.http.address import is_wildcard_address
 from orrery.addresses.standard_ports import PortChoice, parse_ports
 from orrery.configuration.settings import Settings, parse_settings
@@ -16,7 +17,7 @@ from plugin.errors import OperatorError
 from runtime.loopback import is_loopback
 from runtime.terminal import print_error
 
-_CREDENTIALS = (".root_secret_key", "cache.password")
+_CREDENTIALS = (".root_secret_key", *PASSWORD_SETTINGS)
 """The settings that `orrery init` copies from a compose file, and that authenticate a client as root."""
 
 
@@ -29,6 +30,12 @@ class ClusterOptions:
     dev: bool | None
     ports: PortChoice | None
     settings: Settings
+    from_file: list[str] = field(default_factory=list)
+    """`dev` and `ports`, if the project file gave them and the command line did not."""
+    command_line_settings: set[tuple[str, str]] = field(default_factory=set)
+    """The service and the dotted path of each setting that the command line gave."""
+    removed_settings: dict[str, list[str]] = field(default_factory=dict)
+    """The dotted paths of the settings that return to their defaults, by service."""
 
 
 def require_safe_host(host: str, *, insecure: bool, secure: bool) -> None:
@@ -71,15 +78,20 @@ def combine_options(
         merged = parse_settings(applicable)
     if authenticates and project.dev:
         _warn_about_credentials(project, merged)
+    command_line_settings = set()
     for service, values in parse_settings(changes).items():
         merged[service] = merged.get(service, {}) | values
+        command_line_settings |= {(service, path) for path in values}
+    from_file = []
     if dev is None and project.dev is not None:
         dev = project.dev and not authenticates
-    if ports is None:
+        from_file.append("dev")
+    if ports is None and project.ports is not None:
         ports = project.ports
+        from_file.append("ports")
     elif ports and isinstance(ports, dict) and isinstance(project.ports, dict):
         ports = project.ports | ports
-    return ClusterOptions(wanted, profile or project.profile, dev, ports, merged)
+    return ClusterOptions(wanted, profile or project.profile, dev, ports, merged, from_file, command_line_settings)
 
 
 def _warn_about_credentials(project: Project, settings: Settings) -> None:

@@ -10,23 +10,22 @@ from itertools import product
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
+from cluster.deployment.variables import DATABASE_URLS, IMPLIED_PORTS, SCHEME_PATTERN
 from orrery.project.env_file import parse_env_file
-from orrery.project.file import Project
-from plugin.local.discovery import PROJECT_FILE
-from runtime.terminal import print_error
-from runtime.toml_writer import to_toml_line
-
-DATABASE_VARIABLES = ("DATABASE_URL", "DATABASE_REPLICA_URL", "JDBC_DATABASE_URL", "PGDATABASE")
-"""The cluster's variables that name a database of PostgreSQL, and not only a server."""
 
 _DATA_NAME = re.compile(r"(?:DB|DATABASE|BUCKET)(?:_?NAME)?$", re.IGNORECASE)
 _DATABASE_URL = re.compile(
-    r"(?:jdbc:)?(?P<scheme>postg|redis)[\w+]*+://[^/?]*?(?::(?P<port>[0-9]++))?(?:/(?P<database>[^?]*+))?(?:\?.*+)?"
+    rf"(?:jdbc:)?(?P<scheme>{SCHEME_PATTERN})[\w+]*+://[^/?]*?(?::(?P<port>[0-9]++))?"
+    r"(?:/(?P<database>[^?]*+))?(?:\?.*+)?"
 )
-_PORT_NAME = re.compile(r"(?:DB|DATABASE|PG|POSTGRES|REDIS)_?PORT$")
+_SERVER_WORDS = "|".join(word for url in DATABASE_URLS.values() for word in url.variable_words)
+_PORT_NAME = re.compile(rf"(?:DB|DATABASE|{_SERVER_WORDS})_?PORT$")
+_MODE_NAME = re.compile(r"(?:\w+_)?(?:ENV|ENVIRONMENT)|DJANGO_SETTINGS_MODULE|SPRING_PROFILES_ACTIVE")
+"""The variables that select a configuration, such as NODE_ENV. Test runners set them only if they are not set."""
 _SCHEMA = re.compile(r"[?&](?:schema|currentSchema)=([^&]*+)")
 _TEMPLATE_SUFFIXES = (".example", ".sample", ".template")
-_DEFAULT_PORTS = (None, "5432", "6379")
+_DEFAULT_PORTS = (None, *map(str, IMPLIED_PORTS.values()))
+_DEFAULT_DATABASES = {url.scheme_prefix: url.default_database for url in DATABASE_URLS.values()}
 _PREFERRED_URLS = (
     # Rails merges the URL over every environment that has no `url` of its own.
     ("DATABASE_URL", "config/database.yml", r"^test:.*+\n(?!(?:(?:[ \t#].*+)?\n)*?[ \t]++url:(?!.*\bDATABASE_URL))"),
@@ -37,31 +36,15 @@ _PREFERRED_URLS = (
 """The variables that override the tests' database although no file sets them, each with a file and its evidence."""
 
 
-def warn_about_overridden_tests(project: Project | None, variables: Mapping[str, str]) -> None:
-    """Prints a warning if the application's `variables` override the database of its tests.
-
-    A temporary cluster needs no warning, because it has no development data.
-    """
-    if problem := describe_overrides(project or Project(Path(PROJECT_FILE), ""), variables):
-        print_error(f"warning: {problem}")
-
-
-def describe_overrides(project: Project, variables: Mapping[str, str]) -> str:
-    """Returns the danger and its remedy, or an empty string if `variables` do not override the tests' database."""
-    root = project.path.parent
+def find_harmful_variables(root: Path, variables: Mapping[str, str]) -> dict[str, Path | str]:
+    """Returns the variables that would override the tests' database, each with the file or choice that it overrides."""
     files = _find_preferred_urls(root, variables) | find_overridden_assignments(root, variables)
-    if not files:
-        return ""
-    unset = [*project.unset, *files]
-    if "DATABASE_URL" in files:
-        unset += [name for name in DATABASE_VARIABLES if name not in project.env]
-    unset_line = to_toml_line("unset", list(dict.fromkeys(unset)))
-    remedy = f"write `{unset_line}` at the top of {project.path}"
-    entries = [name for name in files if name in project.env]
-    if entries:
-        remedy += f", and remove {', '.join(entries)} from [env]"
-    causes = " and ".join(f"{name} overrides {file}" for name, file in files.items())
-    return f"{causes}, so development and tests share one database, and the tests can delete its data; {remedy}"
+    for url in DATABASE_URLS.values():
+        if url.variables and url.variables[0] in files:
+            file = files[url.variables[0]]
+            files = {name: file for name in url.variables if name in variables} | files
+    modes = [name for name, value in variables.items() if _MODE_NAME.fullmatch(name) and "test" not in value.lower()]
+    return {**dict.fromkeys(modes, "the mode of the test runner"), **files}
 
 
 def find_overridden_assignments(root: Path, variables: Mapping[str, str]) -> dict[str, Path]:
@@ -95,7 +78,7 @@ def _selects_other_data(name: str, exported: str, for_tests: str) -> bool:
 
 def _database_of(url: re.Match[str]) -> tuple[str, str]:
     """Returns the database and the schema that a URL selects."""
-    default = "0" if url["scheme"] == "redis" else ""
+    default = _DEFAULT_DATABASES[url["scheme"]]
     schema = _SCHEMA.search(url.string)
     return url["database"] or default, schema[1] if schema else "public"
 

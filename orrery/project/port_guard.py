@@ -3,50 +3,91 @@
 A project has `ports` because its commands have fixed addresses, which they also use if the cluster has other ports.
 """
 
+import socket
+import sys
 import time
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
+from pathlib import Path
 
-from cluster.deployment.catalog import default_services
 from orrery.addresses.ports import has_ipv6, port_unavailable_reason
-from orrery.project.environment import local_ports
 from orrery.project.file import Project
-from orrery.supervision.layout import services_with_dependencies
+from orrery.project.other_servers import all_ports, find_other_clusters, is_running, ports_of_file
 from orrery.testing.command import run_data_dir
 from plugin.errors import OperatorError
-from plugin.local.discovery import DATA_DIR, PROJECT_FILE
-from plugin.local.nodes import is_port_held_by_cluster, standard_ports
-from plugin.local.state import ClusterDirectory, ClusterState, NodeState
+from plugin.local.discovery import DATA_DIR
+from plugin.local.nodes import cluster_nodes, is_port_held_by_cluster, standard_ports
+from plugin.local.state import ClusterDirectory, ClusterState
 
 _PROBES = 5
 _PROBE_INTERVAL_S = 0.05
 
 
-def reject_other_servers(project: Project, directory: ClusterDirectory, state: ClusterState) -> None:
-    """Raises OperatorError if a server other than the cluster in `directory` has one of the file's ports.
+class PortTakenError(OperatorError):
+    """Another server has a fixed port. The cluster can start in a private network without the ports in `hidden`."""
 
-    A port that `--ports` turns off in `state` is exempt. One that it moves is not: the commands keep their addresses.
+    def __init__(self, reason: str, remedy: str, hidden: set[int]) -> None:
+        """Without a `remedy`, a system that has no namespaces starts the cluster all the same."""
+        super().__init__(f"{reason}, so commands with fixed addresses would reach that server; {remedy}")
+        self.conflict = {"reason": reason, "hidden": sorted(hidden), "is_required": bool(remedy)}
+
+
+def reject_other_servers(
+    project: Project | None, directory: ClusterDirectory, state: ClusterState, claims: ExitStack | None = None
+) -> None:
+    """Raises PortTakenError if a server other than the cluster in `directory` has one of the project's fixed ports.
+
+    They are those of the file and of the project's development cluster. A port that `--ports` turns off in `state` is
+    exempt. One that it moves is not: the commands keep their addresses. Until `claims` is closed, the cluster's own
+    standard ports count as taken for other callers that pass it.
     """
-    persistent = ClusterDirectory(str(project.path.parent / DATA_DIR))
-    if not isinstance(project.ports, dict):
-        for name, template in project.env.items():
-            if any(_is_held(persistent, port) and not _is_held(directory, port) for port in local_ports(template)):
-                problem = f"{name} is an address of the cluster in {persistent.root}, so tests could change its data"
-                raise project.error(("env", name), f"{problem}; use a variable such as ${{REDIS_URL}} instead")
-        return
-    services = services_with_dependencies(project.services or default_services())
-    as_in_file = ClusterState(state.host, 0, "", "", {each: NodeState(each) for each in services}, ports=project.ports)
-    for port in (each for service in services for each in standard_ports(as_in_file, service)):
-        is_off = state.ports is not None and state.ports.get(port.name) == []
-        if is_off or not (reason := describe_other_server(directory, state.host, port.number)):
-            continue
-        if _is_held(persistent, port.number):
-            raise OperatorError(
-                f"the cluster in {persistent.root} serves the ports of {PROJECT_FILE}, so tests could change its data; "
-                "stop it with `orrery down`, which keeps the data"
-            )
-        raise OperatorError(
-            f"the {port.name} {reason}, so commands with the addresses of {PROJECT_FILE} would reach that server; "
-            f"stop it. If no test or seed command has this address, use `--ports {port.name}=off`"
-        )
+    others = {other.root: each for other, each in find_other_clusters(directory, project) if is_running(each)}
+    served = [port for service in state.services for port in standard_ports(state, service)]
+    fixed = list(served) if claims is not None else []
+    if project is not None and isinstance(project.ports, dict):
+        fixed += [port for _, port in ports_of_file(project, project.ports)]
+    development = _find_development_cluster(project, others) if project or claims is not None else None
+    if development is not None:
+        fixed += [port for service in development.services for port in standard_ports(development, service)]
+    names = {port.number: port.name for port in fixed if (state.ports or {}).get(port.name) != []}
+    hidden = set(names).union(*map(all_ports, others.values()))
+    claimed = {port.number for port in served}
+    for number, name in names.items():
+        reason = describe_other_server(directory, state.host, number)
+        if reason is None and claims is not None and number in claimed:
+            reason = _claim(number, claims)
+        if reason is not None:
+            remedy = f"stop it. If no test or seed command has this address, use `--ports {name}=off`"
+            raise PortTakenError(f"the {name} {reason}", remedy, hidden)
+    if development is not None and claims is not None:
+        # Its automatic ports never change, so a file of the project may have them.
+        ports = (node.ports["client"] for node in cluster_nodes(development))
+        is_in_this_network = any(port_unavailable_reason(development.host, port) for port in ports)
+        if is_in_this_network:
+            raise PortTakenError("the project's development cluster is running", "", hidden)
+
+
+def _find_development_cluster(project: Project | None, running: Mapping[Path, ClusterState]) -> ClusterState | None:
+    """Returns the project's cluster. Without a project, it returns one in or below the working directory."""
+    if project is not None:
+        return running.get(project.path.parent / DATA_DIR)
+    with suppress(FileNotFoundError):  # The working directory has been deleted.
+        for root, state in running.items():
+            if root.is_relative_to(Path.cwd()):
+                return state
+    return None
+
+
+def _claim(port: int, claims: ExitStack) -> str | None:
+    """Reserves a port among the temporary clusters that start at the same time. Returns why that failed, or None."""
+    if sys.platform != "linux":
+        return None
+    claim = claims.enter_context(socket.socket(socket.AF_UNIX))
+    try:
+        claim.bind(f"\0orrery-port-{port}")  # Each network has its own abstract names.
+    except OSError:
+        return f"port {port} is taken by another temporary cluster"
+    return None
 
 
 def describe_other_server(directory: ClusterDirectory, host: str, port: int) -> str | None:
@@ -71,7 +112,3 @@ def describe_other_server(directory: ClusterDirectory, host: str, port: int) -> 
 
 def _probe(hosts: list[str], port: int) -> str | None:
     return next(filter(None, (port_unavailable_reason(each, port) for each in hosts)), None)
-
-
-def _is_held(directory: ClusterDirectory, port: int) -> bool:
-    return (state := directory.load()) is not None and is_port_held_by_cluster(directory, state, port)

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from orrery.addresses.namespaces import MountNamespace, acquire_privilege
+from orrery.testing.namespaces import MountNamespace, acquire_privilege
 from plugin.local.discovery import PROJECT_BYTES_MAX, locate
 from runtime.real.text_file import decode_text, read_bytes_blocking
 from runtime.toml import parse_toml

@@ -18,7 +18,6 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any
 
 from orrery.cli.cluster_arguments import add_cluster_arguments, add_http_argument
-from orrery.cli.command_parser import keep_abbreviations
 from orrery.project.controller_process import ControllerProcess
 from orrery.project.private_hosts import acquire_hosts_privilege
 from orrery.project.terraform import terraform_variables
@@ -57,7 +56,6 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         "--test", metavar="NODE_ID", help="with --fault, run only this test of pytest or of a Node runner"
     )
     command.add_argument("--console", action="store_true", help="serve the web console while the command runs")
-    keep_abbreviations(command, "--timeout", "--t")
     command.add_argument("argv", nargs=argparse.REMAINDER, metavar="COMMAND", help="the command and its arguments")
 
 
@@ -153,7 +151,7 @@ def _start_command(
             arguments,
             env=environment,
             close_fds=False,  # Such as those of make's job server.
-            preexec_fn=prepare_process,  # noqa: PLW1509 - there are no threads
+            preexec_fn=prepare_process,  # noqa: PLW1509 - it needs no lock of the relay's threads
         )
 
     try:

@@ -19,8 +19,8 @@ from itertools import groupby
 from pathlib import Path
 
 from cluster.deployment.catalog import import_service_module
-from orrery.project.binding import load_record, save_record
-from orrery.project.environment import command_environment, project_variables
+from orrery.project.binding import Applied, load_record, save_record
+from orrery.project.environment import Environment, command_environment
 from orrery.project.file import Project
 from orrery.project.init_scripts import (
     InitScript,
@@ -58,8 +58,31 @@ def apply_create(
     The caller must not hold the cluster's lock, because a step may run `orrery`. `on_wait` is called periodically
     while a step runs; an exception from it stops the step.
     """
+    _revert_removed_options(directory, state, project)
     create_resources(directory, state, project, on_wait)
     run_seed_steps(directory, state, project, on_wait)
+
+
+def _revert_removed_options(directory: ClusterDirectory, state: ClusterState, project: Project) -> None:
+    """Ends the resources' options that the file no longer has, and records those that it has."""
+    record = load_record(directory)
+    applied = record.applied or Applied()
+    keys = {(type(resource), resource.name): key for key, resource in project.resources.items()}
+    for old in applied.resources():
+        key = keys.get((type(old), old.name), ("create",))
+        new = project.resources.get(key)
+        if old == new or old.service not in state.services:
+            continue
+        module = import_service_module(old.service, "operations.resources")
+        try:
+            asyncio.run(module.revert(directory, _resource_variables(directory, state, project), old, new))
+        except OperatorError as error:
+            problem = f"cannot end a removed option of the {old.noun()} {old.name}: {error}"
+            raise OperatorError(project.describe(key, problem)) from error
+    current = applied.with_resources(project.resources.values())
+    if current != record.applied:
+        record.applied = current
+        save_record(directory, record)
 
 
 def create_resources(
@@ -119,16 +142,21 @@ def _scratch_directory() -> Iterator[Path]:
             scratch.cleanup()
 
 
-async def _create_resources(
-    directory: ClusterDirectory, state: ClusterState, project: Project, resources: Mapping[KeyPath, Resource]
-) -> None:
+def _resource_variables(directory: ClusterDirectory, state: ClusterState, project: Project) -> dict[str, str]:
     variables = client_variables_with_secrets(directory, state)
     # A resource belongs to the region in which it is created, so it must be the application's.
     has_region = "AWS_REGION" in project.env or "AWS_DEFAULT_REGION" in project.env
     if has_region:
-        region = project_variables(directory, state, project, variables).get("AWS_REGION")
+        region = Environment(directory, state, project, variables, is_for_shell=True).values.get("AWS_REGION")
         if region:
             variables["AWS_REGION"] = region
+    return variables
+
+
+async def _create_resources(
+    directory: ClusterDirectory, state: ClusterState, project: Project, resources: Mapping[KeyPath, Resource]
+) -> None:
+    variables = _resource_variables(directory, state, project)
     for service, entries in groupby(resources.items(), lambda entry: entry[1].service):
         if service not in state.services:
             print_error(f"warning: the cluster has no {service}, so its part of [create] is skipped")

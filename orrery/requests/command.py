@@ -2,7 +2,6 @@
 
 import argparse
 from concurrent.futures import ThreadPoolExecutor
-from itertools import chain
 
 from cluster.pipeline.log_entry import RECORD_S_MAX
 from cluster.pipeline.request_pattern import RequestPattern
@@ -103,7 +102,7 @@ def _parse_record_s(text: str) -> float:
 
 def _print_recent(cluster: ClusterLog, printer: EntryPrinter, lines: int) -> None:
     entries = cluster.on_selected_nodes(NodeLog.read)
-    printer.print(chain.from_iterable(entries.values()), last=lines)
+    printer.print_last(lines, entries, cluster.nodes)
     idle = [name for name in entries if not cluster.nodes[name].was_recording]
     if idle:
         where = "" if len(idle) == len(entries) else f" on {', '.join(idle)}"

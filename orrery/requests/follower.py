@@ -7,7 +7,6 @@ import sys
 import time
 from concurrent.futures import Future, wait
 from contextlib import suppress
-from itertools import chain
 
 from cluster.pipeline.log_entry import LogEntry
 from orrery.requests.cluster_log import ClusterLog
@@ -80,7 +79,7 @@ class Follower:
         else:
             earlier = self._cluster.on_selected_nodes(lambda node: node.skip(self._lease))
         self._initial_nodes = set(earlier)
-        self._printer.print(chain.from_iterable(earlier.values()), last=lines)
+        self._printer.print_last(lines, earlier, self._cluster.nodes)
         print(f"Recording on {format_node_count(len(earlier))}. Press Ctrl-C to stop.", file=sys.stderr, flush=True)
 
     def poll(self) -> None:

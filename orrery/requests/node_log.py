@@ -42,7 +42,7 @@ class NodeLog:
     was_recording: bool = field(default=False, compare=False)
     """Whether the node was recording when the last read began."""
     overwritten: int = field(default=0, compare=False)
-    """The number of entries that the node overwrote between the last two reads."""
+    """The number of entries that the node overwrote before the last read could return them."""
     _incarnation: str = field(default="", compare=False)
     """The identifier of the process whose log was last read, or empty before the first read."""
     _next: int = field(default=0, compare=False)
@@ -76,8 +76,7 @@ class NodeLog:
             if is_new_process and self._next:  # The process has restarted, and numbers its entries from 0 again.
                 self._next = 0
                 continue
-            if not is_new_process:
-                self.overwritten += page.first - self._next
+            self.overwritten += page.first - self._next
             entries += self._decode_entries(page)
             self._next = page.first + len(page.entries)
             if self._next >= page.end:

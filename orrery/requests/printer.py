@@ -1,8 +1,10 @@
 """Selects and prints request log entries."""
 
 import json
-from collections.abc import Iterable, Sequence
+import math
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 
 import msgspec
 
@@ -10,6 +12,7 @@ from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.outcomes import ERRORS
 from cluster.pipeline.request_pattern import RequestPattern
 from orrery.requests.formatting import displayed_time, format_entry
+from orrery.requests.node_log import NodeLog
 from runtime.terminal import print_error
 
 
@@ -25,11 +28,30 @@ class EntryPrinter:
     """Whether the next error without a message is followed by advice on how to get one."""
     node_width: int = 0
 
-    def print(self, entries: Iterable[LogEntry], last: int | None = None) -> None:
-        """Prints the matching entries in chronological order, or only the `last` of them."""
-        selected = sorted(filter(self._matches, entries), key=displayed_time)
-        if last is not None:
-            selected = selected[-last:] if last else []
+    def print(self, entries: Iterable[LogEntry]) -> None:
+        """Prints the matching entries in chronological order."""
+        self._print_selected(self._select(entries))
+
+    def print_last(self, count: int, entries: Mapping[str, list[LogEntry]], nodes: Mapping[str, NodeLog]) -> None:
+        """Prints the last matching entries of the nodes' first reads. Warns if overwritten ones may be missing."""
+        if not count:
+            return
+        selected = self._select(chain.from_iterable(entries.values()))[-count:]
+        self._print_selected(selected)
+        start_s = displayed_time(selected[0]) if len(selected) == count else -math.inf
+        for name, kept in entries.items():
+            overwritten = nodes[name].overwritten
+            kept_from_s = min(map(displayed_time, kept), default=math.inf)
+            if overwritten and start_s < kept_from_s:
+                print_error(
+                    f"warning: the log is incomplete: {name} overwrote {overwritten} requests; "
+                    "`orrery requests --follow` prints them as they arrive"
+                )
+
+    def _select(self, entries: Iterable[LogEntry]) -> list[LogEntry]:
+        return sorted(filter(self._matches, entries), key=displayed_time)
+
+    def _print_selected(self, selected: list[LogEntry]) -> None:
         if not selected:
             return
         print(*map(self._format, selected), sep="\n", flush=True)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import cast
 
-from cluster.deployment.catalog import SERVICES, all_services
+from cluster.deployment.catalog import SERVICES, all_services, has_service_module, import_service_module
 from cluster.deployment.topology import PORTS_PER_NODE, Node, build_node_config
 from orrery.addresses.stable_addresses import shared_port_settings
 from orrery.configuration.dev_mode import dev_mode_settings
@@ -13,9 +13,9 @@ from orrery.configuration.shared_settings import SECRET_SUFFIXES, shared_setting
 from plugin.errors import OperatorError
 from plugin.local.nodes import (
     cluster_nodes,
-    cluster_ports,
     console_address,
     console_url,
+    resolve_node,
     shared_ports,
     standard_ports,
     with_standard_ports,
@@ -54,7 +54,7 @@ def services_with_dependencies(services: Sequence[str], profile: str = "standard
     """Returns the services and their dependencies, dependencies first."""
     ordered: dict[str, None] = {}
     for service in services:
-        is_alone = profile == "small" and SERVICES[service].runs_external_server
+        is_alone = profile == "small" and SERVICES[service].is_self_contained_alone
         if not is_alone:
             for needed, _ in SERVICES[service].needs.values():
                 ordered |= dict.fromkeys(services_with_dependencies([needed], profile))
@@ -78,12 +78,9 @@ def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) 
     extra_settings |= dev_mode_settings(directory, state) | {"faults.enabled": True}
     if directory.processes_dir.exists():
         extra_settings["faults.processes_dir"] = str(directory.processes_dir)
-    if node.service.name == "gateway":
-        extra_settings["gateway.sites_dir"] = str(directory.sites_dir)
-        extra_settings["gateway.private_paths"] = [str(path) for path in directory.private_paths]
-    if state.proxies_http and node.service.name == "gateway":
-        extra_settings["gateway.loopback_proxy"] = True
-        extra_settings["gateway.cluster_ports"] = cluster_ports(state)
+    if has_service_module(node.service.name, "operations.layout"):
+        module = import_service_module(node.service.name, "operations.layout")
+        extra_settings |= module.layout_settings(directory, state)
     if state.profile == "small":
         extra_settings["clock.single_process"] = True
         extra_settings["clock.temporary"] = state.is_temporary
@@ -103,15 +100,28 @@ def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) 
 def pending_settings(directory: ClusterDirectory, state: ClusterState, name: str) -> dict[str, Value]:
     """Returns the `--set` overrides that are not yet in the node's configuration file. Secret values are hidden."""
     wanted = _overrides(state, state.nodes[name].service)
-    try:
-        document = tomllib.loads(directory.config_path(name).read_text(encoding="utf-8")) if wanted else {}
-    except (OSError, ValueError):
-        document = {}
+    document = _read_config(directory, name) if wanted else {}
     pending: dict[str, Value] = {}
     for path, value in wanted.items():
         if get_by_dotted_path(document, path) != value:
             pending[path] = "(hidden)" if path.endswith(SECRET_SUFFIXES) else value
     return pending
+
+
+def has_outdated_values(directory: ClusterDirectory, state: ClusterState, name: str, paths: Sequence[str]) -> bool:
+    """Returns whether a restart would change one of the settings at `paths` in the node's configuration file."""
+    if not paths:
+        return False
+    current = _read_config(directory, name)
+    wanted = tomllib.loads(render_config(directory, state, resolve_node(state, name)))
+    return any(get_by_dotted_path(current, path) != get_by_dotted_path(wanted, path) for path in paths)
+
+
+def _read_config(directory: ClusterDirectory, name: str) -> dict[str, object]:
+    try:
+        return tomllib.loads(directory.config_path(name).read_text(encoding="utf-8"))
+    except (OSError, ValueError):
+        return {}
 
 
 def _overrides(state: ClusterState, service: str) -> dict[str, Value]:

@@ -13,6 +13,7 @@ from pathlib import Path
 from cluster.deployment.catalog import SERVICES
 from plugin.errors import OperatorError
 from plugin.local.state import BACKUP_SCRATCH
+from runtime.platform import NOT_OWNER, restrict_to_owner
 
 _IGNORE_FILE = ".gitignore"
 _IGNORE_HEADER = "# Created by Orrery: a cluster's directory contains secrets.\n"
@@ -64,7 +65,7 @@ def _patterns() -> dict[str, list[str]]:
         ],
         "logs": [*logs, "console.history", "console.history.1"],
         "data": [*_NODES, *_BACKUP_DIRECTORIES],
-        "secrets": [*secrets, "certificates", "console", "console-edit", "membership.keys"],
+        "secrets": [*secrets, "certificates", "console", "console-edit", "console-sessions", "membership.keys"],
     }
 
 
@@ -162,6 +163,19 @@ def hide_from_git(root: Path) -> None:
             (root / name).mkdir(mode=0o700, exist_ok=True)
             with suppress(FileExistsError), (root / name / _IGNORE_FILE).open("x") as file:
                 file.write(_IGNORE_HEADER + "".join(f"/{pattern}\n" for pattern in (*entry_patterns, _IGNORE_FILE)))
+
+
+def make_private(root: Path) -> None:
+    """Makes the data and the logs private to their owner. A directory that has other files keeps its mode."""
+    for name in ("data", "logs"):
+        directory = root / name
+        if not directory.is_dir() or not directory.stat().st_mode & NOT_OWNER:
+            continue
+        patterns = _patterns()[name]
+        paths = [directory] if _has_only_owned(directory, patterns) else _owned_entries(directory, patterns)
+        for path in paths:
+            if path.name != _IGNORE_FILE:
+                restrict_to_owner(path)
 
 
 def _remove_entries(directory: Path, patterns: list[str]) -> list[Path]:

@@ -127,7 +127,7 @@ def fork(
             (0, os.devnull, os.O_RDONLY),
             (1, str(log), os.O_WRONLY | os.O_CREAT | os.O_APPEND),
         ):
-            opened = os.open(path, flags, 0o640)
+            opened = os.open(path, flags, 0o600)
             os.dup2(opened, descriptor)
         os.dup2(1, 2)
         if channel is not None and channel != _CHANNEL_DESCRIPTOR:

@@ -7,37 +7,48 @@ command depends on an earlier one having finished.
 import errno
 import json
 import os
-import re
 import secrets
 import signal
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from cluster.deployment.catalog import SERVICES, default_services, require_installed
+from cluster.deployment.catalog import SERVICES, default_services
 from cluster.deployment.topology import Address, Node, join_address
+from cluster.external.directory import LOCK, has_stop_progressed
+from cluster.version import VERSION
 from orrery.addresses.ports import port_unavailable_reason
 from orrery.addresses.stable_addresses import find_shared_port_conflicts
 from orrery.addresses.standard_ports import (
     PortChoice,
+    choose_dependencies,
     choose_ports,
     find_standard_port_conflicts,
     reject_duplicate_ports,
     require_standard_ports_held,
 )
 from orrery.chaos import faults
-from orrery.cli.logs import find_exit_cause, format_log_line, last_lines, node_of_line
+from orrery.cli.logs import find_exit_cause, last_lines
 from orrery.configuration.dev_mode import choose_dev_mode
-from orrery.configuration.shared_settings import AWS, DEV, merge_shared_settings
+from orrery.configuration.shared_settings import merge_shared_settings
 from orrery.console.idle import CERTIFICATE, exec_idle_listener, open_listening_socket
 from orrery.supervision import fork_server, layout, processes
 from orrery.supervision.installations import check_installation
 from orrery.supervision.keys import create_key_file
-from orrery.supervision.owned_files import reject_foreign_data
+from orrery.supervision.options import choose_nodes, merge_settings, reject_changed_options, validate_changed_files
+from orrery.supervision.owned_files import make_private, reject_foreign_data
 from orrery.supervision.preload import preload_config, preload_services
-from plugin.admin_client import Unreachable, admin_request
+from orrery.supervision.readiness import (
+    WAITING_DETAIL_PREFIX,
+    NodeFailed,
+    likely_cause,
+    record_progress,
+    reject_old_nodes,
+    unready_reason,
+)
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive, is_process_suspended, process_start_time
 from plugin.local.locks import wait_for_release
@@ -49,8 +60,10 @@ from plugin.local.nodes import (
     read_console_key,
     resolve_node,
 )
+from plugin.local.running import add_to_list
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState, write_atomically
 from runtime.loopback import is_loopback
+from runtime.terminal import print_error
 from runtime.toml_writer import Value
 
 READY_S_MAX = 60.0
@@ -61,10 +74,6 @@ POLL_S = 0.1
 FIRST_POLL_S = 0.01
 """The initial polling interval in seconds when waiting for one process. It grows to POLL_S."""
 SHOWN_LOG_LINES = 12
-WAITING_DETAIL_PREFIX = "waiting for "
-"""The prefix of readiness check details that are shown without the name of the check."""
-_STEP_POSITION = re.compile(r"(\w{1,12}: (?:byte|entry|segment)) (\d[\d,]{0,30})")
-"""A startup step's last word and its position, in a check's detail such as `reading the log: byte 100 of 200`."""
 
 ProgressCallback = Callable[[str, str, str], None]
 """A progress callback, called with a node, its status text and a colour."""
@@ -144,6 +153,7 @@ class Supervisor:
         users: bool = False,
         dev: bool | None = None,
         ports: PortChoice | None = None,
+        removed_settings: Mapping[str, Sequence[str]] | None = None,
     ) -> ClusterState:
         """Returns the state of the cluster to start: the directory's existing cluster, or a new one.
 
@@ -157,15 +167,13 @@ class Supervisor:
             if service not in SERVICES:
                 raise OperatorError(f"there is no service {service!r}; there are: {', '.join(SERVICES)}", code=2)
         state = stored or ClusterState(host=layout.HOST, port_base=0, profile="", cluster_token=secrets.token_hex(8))
-        if state.host == "localhost":  # Release 0.4 stored this name, with which no node could start.
-            state.host = layout.HOST
         existing_nodes = {}
         earlier_names = {*state.nodes, *state.left}
         if stored is not None and self.is_running_or_has_data(stored):
             existing_nodes = stored.nodes
             if port_base is not None and self.can_move_ports(stored):
                 stored.port_base = port_base
-            self._reject_changed_options(stored, host, port_base, profile, secure=secure)
+            reject_changed_options(self.directory, stored, host, port_base, profile, secure=secure)
         else:
             # After a failed first start, the stored ports and profile remain the defaults.
             state.host = host or layout.HOST
@@ -182,63 +190,24 @@ class Supervisor:
         choose_dev_mode(state, dev, is_running=is_running)
         choose_ports(state, ports, is_running=is_running)
         state.ports_are_public &= is_running  # A container's volume may be started on the host.
-        state.nodes = _choose_nodes(state, services, existing_nodes)
+        previous = replace(state)
+        state.nodes = choose_nodes(state, services, existing_nodes)
+        choose_dependencies(state, previous, services)
         for name in sorted(state.nodes.keys() - earlier_names):
             reject_foreign_data(self.directory.data_path(name))
         cluster_nodes(state)  # Validates the port range.
         reject_duplicate_ports(state)
-        self._merge_settings(state, settings or {}, existing_nodes)
+        for service, paths in (removed_settings or {}).items():
+            for path in paths:
+                state.settings.get(service, {}).pop(path, None)
+        merge_settings(self.directory, state, settings or {}, existing_nodes)
         if settings or state.nodes.keys() - earlier_names:
-            _validate_files(state, settings or {})
+            validate_changed_files(state, settings or {})
         merge_shared_settings(self.directory, state, settings or {}, is_running=is_running)
         for name, node in state.nodes.items():
-            if SERVICES[node.service].runs_external_server and not self.is_running(node):
+            if SERVICES[node.service].external and not self.is_running(node):
                 check_installation(self.directory, state, node.service, name)
         return state
-
-    def _reject_changed_options(
-        self, stored: ClusterState, host: str | None, port_base: int | None, profile: str | None, *, secure: bool
-    ) -> None:
-        """Raises OperatorError for an option that differs from the one with which the cluster was created."""
-        requested_host = None if is_loopback(stored.host) else host
-        options = {
-            "--host": (requested_host, stored.host),
-            "--port-base": (port_base, stored.port_base),
-            "--profile": (profile, stored.profile),
-        }
-        advice = "use another --data-dir, or `orrery reset` to wipe it"
-        for option, (requested, current) in options.items():
-            if requested is not None and requested != current:
-                raise OperatorError(
-                    f"the cluster in {self.directory.root} was created with {option} {current}; {advice}"
-                )
-        if secure and not stored.certificates:
-            raise OperatorError(f"the cluster in {self.directory.root} was created without --secure; {advice}")
-
-    def _merge_settings(
-        self, state: ClusterState, settings: Mapping[str, Mapping[str, Value]], existing: Mapping[str, NodeState]
-    ) -> None:
-        for service, values in settings.items():
-            if service in (AWS, DEV):
-                continue
-            # Imported lazily: it loads a service's configuration class, and few commands change settings.
-            from orrery.configuration.settings import (
-                reject_derived_setting,
-                reject_immutable_changes,
-                validate_node_config,
-            )
-
-            nodes = [node for node in cluster_nodes(state) if node.service.name == service]
-            if not nodes:
-                raise OperatorError(f"--set: {service} is not a service of this cluster", code=2)
-            for node in nodes:
-                reject_derived_setting(values, layout.derived_settings(self.directory, state, node))
-                has_data = any(self.directory.data_path(node.name).glob("*"))
-                if node.name in existing and (has_data or self.is_running(existing[node.name])):
-                    reject_immutable_changes(node.service, state.settings.get(service, {}), values)
-            state.settings[service] = {**state.settings.get(service, {}), **values}
-            for node in nodes:
-                validate_node_config(node.service, layout.render_config(self.directory, state, node))
 
     def start_all(self, state: ClusterState, report: ProgressCallback) -> list[str]:
         """Starts every node that is not running, waits until all are ready, and returns the names of those started.
@@ -254,6 +223,8 @@ class Supervisor:
             if running:  # A service was added. All nodes share one process, which must restart to include it.
                 self.stop(state, running)
                 names = list(state.nodes)
+        if names:
+            reject_old_nodes(state)
         preload_services([resolve_node(state, name) for name in names])
         try:
             self._spawn(state, names)
@@ -311,6 +282,7 @@ class Supervisor:
     def record(self, state: ClusterState, names: Sequence[str], child: processes.ChildProcess) -> None:
         """Records in the state that a process runs these nodes. The caller must then call `save_processes`."""
         start = process_start_time(child.pid) or "ended"
+        state.started_by = VERSION
         for name in names:
             self.children[name] = child
             node = state.nodes[name]
@@ -323,9 +295,12 @@ class Supervisor:
         """Saves the state, so that other commands find its processes."""
         self.directory.save(state)
         self.directory.claim_processes(state)
+        if not state.is_temporary:
+            add_to_list(self.directory)
 
     def _prepare_nodes(self, state: ClusterState, names: Sequence[str]) -> None:
         """Writes the files of nodes, and parses their configurations for the processes that will be forked."""
+        make_private(self.directory.root)
         environment = environment_for_nodes(os.environ)
         for name in names:
             node = resolve_node(state, name)
@@ -334,6 +309,11 @@ class Supervisor:
 
     def _write_node_files(self, state: ClusterState, node: Node) -> None:
         self.directory.data_path(node.name).mkdir(parents=True, exist_ok=True)
+        self.create_secrets(node)
+        write_atomically(self.directory.config_path(node.name), layout.render_config(self.directory, state, node))
+
+    def create_secrets(self, node: Node) -> None:
+        """Creates the keys and certificates of a node, unless they exist."""
         create_key_file(self.directory.membership_keys)
         for secret in node.service.secrets:
             create_key_file(self.directory.secrets / secret)
@@ -347,7 +327,6 @@ class Supervisor:
             hosts = [node.host, node.service.name if shared else node.name, "localhost", "127.0.0.1", "::1"]
             # Before version 15, libpq compares an address only with the names in a certificate.
             authority.issue(shared or node.name, hosts, ["127.0.0.1"] if shared else [])
-        write_atomically(self.directory.config_path(node.name), layout.render_config(self.directory, state, node))
 
     def start(self, name: str, report: ProgressCallback) -> ClusterState:
         """Starts or resumes one node without waiting, because it may need peers that have not started yet.
@@ -449,7 +428,7 @@ class Supervisor:
                     report(name, "ready", "green")
                     continue
                 waiting[name] = reason
-                if give_up and _record_progress(positions, name, reason):
+                if give_up and record_progress(positions, name, reason):
                     deadline_s = time.monotonic() + timeout_s
                 report(name, reason if reason.startswith(WAITING_DETAIL_PREFIX) else f"waiting: {reason}", "")
                 if len(state.colocated_nodes(name)) > 1:
@@ -457,7 +436,7 @@ class Supervisor:
             if waiting and time.monotonic() > deadline_s:
                 if not give_up:
                     return False
-                name, reason = _likely_cause(state, waiting)
+                name, reason = likely_cause(state, waiting)
                 what = f"{name} was not ready after {deadline_s - started_s:.0f} s: {reason}"
                 raise NodeFailed(name, what, self.log_tail(state, name))
             if waiting:
@@ -468,7 +447,7 @@ class Supervisor:
                 time.sleep(min(POLL_S, interval_s))
         return True
 
-    def _early_exit_error(self, state: ClusterState, name: str) -> "NodeFailed":
+    def _early_exit_error(self, state: ClusterState, name: str) -> NodeFailed:
         code = self.exit_code(name)
         if code is None:
             how = ""
@@ -504,8 +483,7 @@ class Supervisor:
         deadline_s = time.monotonic() + STOP_S_MAX
         for name in names:
             node = state.nodes[name]
-            remaining_s = max(0.0, deadline_s - time.monotonic())
-            if not self._wait_for_exit(name, node, remaining_s):
+            if not self._wait_for_stop(state, name, deadline_s):
                 forced.append(name)
                 processes.send_signal(node.pid, node.start, signal.SIGKILL)
                 self._wait_for_exit(name, node, KILL_S_MAX)
@@ -513,6 +491,21 @@ class Supervisor:
         if not is_saved:
             self.directory.save(state)
         return forced
+
+    def _wait_for_stop(self, state: ClusterState, name: str, deadline_s: float) -> bool:
+        """Waits for a node's exit until the deadline, and then while an external server is saving its data."""
+        servers = [other for other in state.colocated_nodes(name) if SERVICES[state.nodes[other].service].external]
+        is_reported = False
+        within_s = max(0.0, deadline_s - time.monotonic())
+        while not self._wait_for_exit(name, state.nodes[name], within_s):
+            saving = [other for other in servers if has_stop_progressed(self.directory.data_path(other), STOP_S_MAX)]
+            if not saving:
+                return False
+            if not is_reported:
+                print_error(f"waiting: {saving[0]} is saving its data")
+                is_reported = True
+            within_s = POLL_S
+        return True
 
     def kill(self, name: str) -> None:
         """Kills a node with SIGKILL. It stays down until it is started."""
@@ -531,8 +524,8 @@ class Supervisor:
 
     def wait_for_servers(self, state: ClusterState, names: Sequence[str]) -> bool:
         """Waits until the keepers of nodes that have exited have ended their servers. Returns False on timeout."""
-        keepers = [name for name in names if SERVICES[state.nodes[name].service].runs_external_server]
-        return wait_for_release([self.directory.data_path(name) / "lock" for name in keepers], KILL_S_MAX)
+        keepers = [name for name in names if SERVICES[state.nodes[name].service].external]
+        return wait_for_release([self.directory.data_path(name) / LOCK for name in keepers], KILL_S_MAX)
 
     # Helpers.
 
@@ -561,58 +554,6 @@ class Supervisor:
         return last_lines(self.directory.log_path(state.colocated_nodes(name)[0]), SHOWN_LOG_LINES)
 
 
-class NodeFailed(OperatorError):
-    """A node did not become ready. The message includes the end of the node's log, and ends with the cause if known."""
-
-    def __init__(self, node: str, what: str, log: Sequence[str], cause: str = "") -> None:
-        lines = []
-        for record in log:
-            first_line, _, _ = format_log_line(record, omits_traceback=True).partition("\n")
-            lines.append(f"  {node_of_line(node, record)} | {first_line}")
-        shown = "\n".join(lines) or f"  {node} printed nothing"
-        self.node = node
-        self._details = f"{what}. The end of its log:\n{shown}"
-        self._ending = f"\n\nCause: {cause}" if cause else ""
-        super().__init__(self._details + self._ending)
-
-    def add_outcome(self, outcome: str) -> str:
-        """Records what the command did after the failure. Returns the message with all outcomes before the cause."""
-        self._details += f"\n{outcome}"
-        return self._details + self._ending
-
-
-def _validate_files(state: ClusterState, changed: Collection[str]) -> None:
-    """Validates the files in the settings of each service that a change restarts. Raises OperatorError."""
-    restarts_all = state.profile == "small" or DEV in changed
-    for service, values in state.settings.items():
-        if restarts_all or service in changed:
-            from orrery.configuration.settings import validate_files  # Imported lazily, as in `_merge_settings`.
-
-            validate_files(service, values)
-
-
-def _choose_nodes(
-    state: ClusterState, added_services: Sequence[str], existing: Mapping[str, NodeState]
-) -> dict[str, NodeState]:
-    """Returns the nodes of the cluster's services, the added ones and their dependencies. Raises OperatorError.
-
-    A service that has `existing` nodes keeps them. Any other gets the nodes of the profile.
-    """
-    services = [*state.services, *added_services]
-    if state.users_keys_file:
-        services.insert(0, "kv")  # It stores the users.
-    nodes = {}
-    for service in layout.services_with_dependencies(services, state.profile):
-        try:
-            require_installed(SERVICES[service], is_alone=state.profile == "small")
-        except ValueError as error:
-            raise OperatorError(str(error)) from error
-        existing_names = [name for name, node in existing.items() if node.service == service]
-        for name in existing_names or layout.node_names(service, state.profile):
-            nodes[name] = existing.get(name) or NodeState(service)
-    return nodes
-
-
 def _find_port_problem(state: ClusterState, nodes: Sequence[Node]) -> str | None:
     """Returns the reason why the first unavailable port of the nodes cannot be used, or None."""
     for node in nodes:
@@ -621,44 +562,3 @@ def _find_port_problem(state: ClusterState, nodes: Sequence[Node]) -> str | None
             if reason is not None:
                 return f"{reason} (wanted by {node.name} as its {name} port)"
     return next(iter(find_shared_port_conflicts(state, nodes)), None)
-
-
-def _record_progress(positions: dict[tuple[str, str], int], name: str, reason: str) -> bool:
-    """Records the positions of the startup steps that a node reports in `reason`. Returns whether any has advanced."""
-    has_advanced = False
-    for step, digits in _STEP_POSITION.findall(reason):
-        position = int(digits.replace(",", ""))
-        furthest = positions.setdefault((name, step), position)
-        if position > furthest:
-            positions[name, step] = position
-            has_advanced = True
-    return has_advanced
-
-
-def _likely_cause(state: ClusterState, reasons: Mapping[str, str]) -> tuple[str, str]:
-    """Returns the first unready node and its reason, or else a member of its service that is not merely waiting."""
-    first = next(iter(reasons))
-    service = state.nodes[first].service
-    for name, reason in reasons.items():
-        if state.nodes[name].service == service and not reason.startswith(WAITING_DETAIL_PREFIX):
-            return name, reason
-    return first, reasons[first]
-
-
-def unready_reason(node: Node) -> str | None:
-    """Returns why a node is not ready, or None if it is."""
-    try:
-        status, body, _ = admin_request(
-            node.host, node.ports["admin"], "/readyz", timeout_s=1.0, tls=node.client_certificate
-        )
-    except Unreachable:
-        return f"{WAITING_DETAIL_PREFIX}its admin port"
-    if status == 200:
-        return None
-    reasons = []
-    for line in body.decode(errors="replace").splitlines():
-        if line.startswith("[-] "):  # A failing check has the form `[-] NAME: DETAIL`.
-            check = line.removeprefix("[-] ")
-            _, _, detail = check.partition(": ")
-            reasons.append(detail if detail.startswith(WAITING_DETAIL_PREFIX) else check)
-    return "; ".join(dict.fromkeys(reasons)) or f"/readyz returns {status}"

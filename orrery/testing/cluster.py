@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from orrery.testing.command import ClusterError, find_command, run_data_dir
 from orrery.testing.connections import discard_database_connections
 from orrery.testing.fault import Fault
+from orrery.testing.private_network import PortConflictError, enter_private_network
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -81,10 +82,14 @@ class Cluster:
         self._command: list[str] = []
         self._unset: list[str] = []
         """The patterns of the inherited variables that would send a client elsewhere."""
+        self._python_drivers: list[str] = []
+        self._django_vendors: list[str] = []
         self._controller: subprocess.Popen[bytes] | None = None
         """The process that receives the requests. None while the cluster is stopped or its attachment is deferred."""
         self._prepared_controller: subprocess.Popen[bytes] | None = None
         """A controller that is importing the services, and has no cluster yet."""
+        self._is_reserved = False
+        """Whether the prepared controller has created the cluster, and has yet to start it."""
         self._deferred_environment: dict[str, str] | None = None
         """The environment of the controller that the first request starts, after `_attach_lazily`."""
         self._has_been_called = False
@@ -113,13 +118,16 @@ class Cluster:
                     self._request("inherit", environment=dict(os.environ), directory=_working_directory() or "/")
                 except ClusterError:  # A test has killed it.
                     self.close()
+                    self._is_reserved = False
             if self._controller is None:
                 self._start_controller(None)
             if self._attached_dir:
                 self.data_dir = self._attached_dir
                 description = self._request("attach", data_dir=self.data_dir, timeout_s=self._timeout_s)
             else:
-                self.data_dir = self._request("create", **self._options)
+                if not self._is_reserved:
+                    self.data_dir = self._request("create", **self._options)
+                self._is_reserved = False
                 description = self._request("up")
         except BaseException:
             self.close()
@@ -128,15 +136,39 @@ class Cluster:
         self._has_been_called = False
         return self
 
+    def _reserve(self) -> str:
+        """Sets `env` for a cluster that `__enter__` can start later. Returns a notice for the user, or an empty string.
+
+        If another server has a fixed port, the calling thread moves into a private network.
+        """
+        network = None
+        self._start_controller(None)
+        try:
+            self.data_dir = self._request("create", claims_ports=True, **self._options)
+        except PortConflictError as conflict:
+            self.close()
+            try:
+                network = enter_private_network(conflict)
+            except OSError as error:
+                raise ClusterError(str(error)) from error
+            self._start_controller(None)
+            self.data_dir = self._request("create", **self._options)
+        self._set_description(self._request("reserve"))
+        self._is_reserved = True
+        self._prepare()
+        return "" if network is None else network.notice
+
     def _prepare(self) -> None:
         """Starts the controller, which imports the services of the project while the caller continues."""
-        self._start_controller(None)
+        if self._controller is None:
+            self._start_controller(None)
         self._send("preload", {"project_dir": self._options["project_dir"]})
         self._controller, self._prepared_controller = None, self._controller
 
     def _adopt_controller(self, other: Cluster) -> None:
         """Takes the controller that another instance has prepared, if it has the same command."""
         is_usable = other._command_name == self._command_name and other._owner_pid == os.getpid()
+        is_usable = is_usable and not other._is_reserved
         if other._prepared_controller is not None and is_usable and not self._attached_dir:
             self._prepared_controller, other._prepared_controller = other._prepared_controller, None
             self._command = other._command
@@ -168,6 +200,8 @@ class Cluster:
         self.env = description["env"]
         self.endpoints = description["endpoints"]
         self._unset = description["unset"]
+        self._python_drivers = description["python_drivers"]
+        self._django_vendors = description["django_vendors"]
         if self._attached_dir:
             self.env["ORRERY_DATA_DIR"] = self.data_dir
 
@@ -179,7 +213,7 @@ class Cluster:
         if os.getpid() != self._owner_pid:  # pytest-forked also tears down the session's fixtures in its children.
             return
         self._deferred_environment = None
-        if self._prepared_controller is not None:
+        if self._prepared_controller is not None and not self._is_reserved:
             self._prepared_controller.kill()
         controller = self._controller or self._prepared_controller
         self._controller = None
@@ -236,14 +270,15 @@ class Cluster:
         """
         return Fault(self._request, rule, probability, seed)
 
-    def advance_clock(self, duration: str | float | timedelta) -> None:
+    def advance_clock(self, duration: str | float | timedelta) -> dict[str, list[str]]:
         """Moves the cluster's time forward, and returns when what was due has expired. See docs/clock.md.
 
         `duration` is a text such as "15m" or "7d", a number of seconds, or a timedelta. It needs the small profile.
+        The result names the deliveries that are `pending`, and the schedules whose runs were `capped`.
         """
         if isinstance(duration, timedelta):
             duration = duration.total_seconds()
-        self._request("advance_clock", duration=duration)
+        return dict(self._request("advance_clock", duration=duration))
 
     def heal(self) -> None:
         """Ends partitions and fault rules, resumes paused nodes, starts killed ones, and waits until all are ready."""
@@ -263,13 +298,9 @@ class Cluster:
             self._read_log(False)
         self._after_reset()
 
-    @property
-    def _has_postgres(self) -> bool:
-        return any("postgres" in endpoints for endpoints in self.endpoints.values())
-
     def _after_reset(self) -> None:
-        if self._has_postgres:
-            discard_database_connections()
+        if self._django_vendors:
+            discard_database_connections(self._python_drivers, self._django_vendors)
 
     def leader(self, service: str) -> str:
         """Returns the node that leads a replicated service, and waits for an election if necessary.
@@ -324,6 +355,8 @@ class Cluster:
             request_id, error, result = json.loads(line)
             if request_id != self._request_id:
                 continue  # The response to `preload`, or to a request that a test's timeout interrupted.
+            if error and result and arguments.get("claims_ports"):
+                raise PortConflictError(error, **result)
             if error:
                 raise ClusterError(error)
             return result

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 COMMAND_VARIABLE = "ORRERY_COMMAND"
-VERSION_MIN = (0, 6)
+VERSION_MIN = (0, 7)
 """The first release whose controller accepts all requests of `Cluster`."""
 RUN_MARKER = "temporary"
 """The file that marks a data directory of `orrery run`. Tests may reset such a cluster, and no other existing one."""

@@ -1,4 +1,4 @@
-"""Makes SQLAlchemy and Django replace the PostgreSQL connections that a reset has closed.
+"""Makes SQLAlchemy and Django replace the database connections that a reset has closed.
 
 By default, neither checks a connection before it is used. Libraries that the application has not imported are skipped.
 This module is also part of the package in clients/pytest, so it must run on Python 3.8.
@@ -6,11 +6,10 @@ This module is also part of the package in clients/pytest, so it must run on Pyt
 
 from __future__ import annotations
 
-import re
 import sys
+from collections.abc import Collection
 from typing import Any
 
-_POSTGRESQL_DRIVER = re.compile("psycopg|asyncpg|pg8000")
 _RESETS_KEY = "orrery_resets"
 
 
@@ -18,13 +17,15 @@ class _PoolListener:
     """Listens to all pools of SQLAlchemy, including those that already exist."""
 
     resets = 0
+    drivers: frozenset[str] = frozenset()
+    """The drivers of all servers that have been reset."""
 
     def on_connect(self, connection: object, record: Any) -> None:
         record.info[_RESETS_KEY] = self.resets
 
     def on_checkout(self, connection: object, record: Any, proxy: object) -> None:
-        is_postgresql = _POSTGRESQL_DRIVER.search(connection.__class__.__module__)
-        if is_postgresql and record.info.get(_RESETS_KEY) != self.resets:
+        is_affected = any(driver in connection.__class__.__module__ for driver in self.drivers)
+        if is_affected and record.info.get(_RESETS_KEY) != self.resets:
             # The pool handles this error by opening a new connection.
             raise sys.modules["sqlalchemy.exc"].DisconnectionError("a reset of the cluster has closed the connection")
 
@@ -32,25 +33,26 @@ class _PoolListener:
 _listener = _PoolListener()
 
 
-def discard_database_connections() -> None:
-    """Discards the connections that were opened before now."""
+def discard_database_connections(drivers: Collection[str], vendors: Collection[str]) -> None:
+    """Discards the connections that were opened before now. The arguments come from each `ExternalSpec`."""
     if sqlalchemy := sys.modules.get("sqlalchemy"):
         if not _listener.resets:
             sqlalchemy.event.listen(sqlalchemy.pool.Pool, "connect", _listener.on_connect)
             sqlalchemy.event.listen(sqlalchemy.pool.Pool, "checkout", _listener.on_checkout)
         _listener.resets += 1
+        _listener.drivers = _listener.drivers.union(drivers)
     django = sys.modules.get("django.db")
     if django is not None and sys.modules["django.conf"].settings.configured:
         for connection in django.connections.all():
-            if connection.vendor == "postgresql":
+            if connection.vendor in vendors:
                 connection.close()
                 if getattr(connection, "pool", None):
                     connection.close_pool()
 
 
-def is_django_database_test(test_class: Any) -> bool:
-    """Returns whether the `setUpClass` of a class can leave a transaction or fixtures in PostgreSQL."""
+def is_django_database_test(test_class: Any, vendors: Collection[str]) -> bool:
+    """Returns whether the `setUpClass` of a class can leave a transaction or fixtures in a database of `vendors`."""
     django = sys.modules.get("django.test")
     if django is None or test_class is None or not issubclass(test_class, django.TransactionTestCase):
         return False
-    return any(connection.vendor == "postgresql" for connection in sys.modules["django.db"].connections.all())
+    return any(connection.vendor in vendors for connection in sys.modules["django.db"].connections.all())

@@ -1,6 +1,7 @@
 """`orrery _controller`: the process that owns a temporary cluster. Decision: docs/decisions/0087-test-clusters.md.
 
-It reads `[id, operation, arguments]` from stdin and writes `[id, error, result]` to stdout, one JSON array per line. It
+It reads `[id, operation, arguments]` from stdin and writes `[id, error, result]` to stdout, one JSON array per line. An
+error with a result means that a fixed port is taken, and the result describes the private network that it needs. It
 imports the services once and forks the nodes, so a reset imports nothing. When its parent exits or sends SIGTERM, it
 kills the nodes and deletes the directory.
 """
@@ -30,12 +31,12 @@ from orrery.monitoring import status
 from orrery.project import host_names, http_option
 from orrery.project.aws_files import aws_isolation
 from orrery.project.binding import find_project, project_of_cluster, record_new_cluster
-from orrery.project.environment import application_variables, command_environment, omitted_variables
+from orrery.project.environment import Environment, command_environment
 from orrery.project.file import Project, unknown_name
-from orrery.project.inherited import variables_to_unset
 from orrery.project.leftovers import end_leftovers
 from orrery.project.options import combine_options, parse_ports_option, require_safe_host
-from orrery.project.port_guard import reject_other_servers
+from orrery.project.other_servers import all_ports, find_other_clusters
+from orrery.project.port_guard import PortTakenError, reject_other_servers
 from orrery.project.seed import create_resources, run_seed_steps
 from orrery.supervision import layout, processes
 from orrery.supervision.owned_files import hide_from_git
@@ -127,12 +128,14 @@ class Controller:
         has_command: bool = False,
         http: bool = False,
         has_public_ports: bool = False,
+        claims_ports: bool = False,
     ) -> str:
         """Creates the test cluster's data directory, reserves its ports, and returns the directory's path.
 
         An option that is None comes from the project file that is found from `project_dir`, or has its default.
         With `has_command`, the parent runs commands against the cluster, and fault rules may kill their processes.
         With `has_public_ports`, the standard ports listen on all interfaces of this container.
+        With `claims_ports`, the parent answers a PortTakenError by starting again in a private network.
         """
         host = host or layout.HOST
         require_safe_host(host, insecure=insecure, secure=bool(secure))
@@ -171,7 +174,7 @@ class Controller:
         self._supervisor = Supervisor(self._directory, timeout_s)
         wanted = options.services
         if http:
-            wanted = [*(wanted or default_services()), http_option.GATEWAY]
+            wanted = [*(wanted or default_services()), http_option.PROXY_SERVICE]
         state = self._supervisor.prepare_state(
             wanted,
             host,
@@ -183,13 +186,16 @@ class Controller:
             dev=options.dev,
             ports=options.ports,
         )
-        if "objects" in state.services:  # A client's version ID must not name another object after a reset.
-            state.settings.setdefault("objects", {}).setdefault("objects.random_version_ids", True)
+        for service in state.services:
+            for setting in SERVICES[service].test_settings:
+                state.settings.setdefault(service, {}).setdefault(setting, True)
+        reject_other_servers(self._project, self._directory, state, self._cleanup if claims_ports else None)
         avoided = chosen_numbers(options.ports)
         if self._project is not None:
-            reject_other_servers(self._project, self._directory, state)
             # A node on one of the file's ports would fail that check for the other workers of pytest-xdist.
             avoided |= chosen_numbers(self._project.ports)
+        for _, other in find_other_clusters(self._directory, self._project):
+            avoided |= all_ports(other)  # They are free in a private network, but variables may still name them.
         if port_base is None:
             reservation = reserve_ports(host, layout.required_port_count(state), avoided)
             state.port_base = self._cleanup.enter_context(reservation)
@@ -200,6 +206,13 @@ class Controller:
         self._cleanup.callback(self._kill_all)
         self._cleanup.callback(self._end_commands)
         return root
+
+    def reserve(self) -> dict[str, object]:
+        """Returns the result that `up` will have, without starting a node."""
+        for node in cluster_nodes(self._initial):
+            self._supervisor.create_secrets(node)
+        self._directory.save(self._initial)
+        return self._describe()
 
     def assign_host_addresses(self) -> tuple[dict[str, str], dict[str, str]]:
         """Returns the addresses of the names in `[hosts]`, and the cause for each one missing. It precedes `up`."""
@@ -261,11 +274,14 @@ class Controller:
         variables = client_variables_with_secrets(self._directory, state)
         if "AWS_ACCESS_KEY_ID" in variables:
             variables |= aws_isolation(self._directory.root, variables)
-        variables = application_variables(self._directory, state, self._project, variables)
+        environment = Environment(self._directory, state, self._project, variables)
+        servers = [server for name in state.services if (server := SERVICES[name].external)]
         return {
-            "env": variables,
+            "env": environment.values,
             "endpoints": {node.name: node.endpoints for node in cluster_nodes(state)},
-            "unset": variables_to_unset(state.services) + omitted_variables(self._project, variables),
+            "unset": [*environment.patterns, *environment.removed],
+            "python_drivers": [driver for server in servers for driver in server.python_drivers],
+            "django_vendors": [server.django_vendor for server in servers],
         }
 
     def prepare_command(self) -> dict[str, str]:
@@ -302,9 +318,10 @@ class Controller:
     def remove_fault(self, rule_id: str) -> Mapping[str, int | str]:
         return self._rules.remove(rule_id)
 
-    def advance_clock(self, duration: float | str) -> None:
+    def advance_clock(self, duration: float | str) -> dict[str, list[str]]:
         self._start_remaining_services()
-        clock.advance(str(self._directory.root), clock.parse_seconds(duration))
+        result = clock.advance(str(self._directory.root), clock.parse_seconds(duration))
+        return {"pending": list(result.pending), "capped": list(result.capped)}
 
     def kill(self, nodes: Sequence[str]) -> None:
         self._rules.synchronize()
@@ -520,6 +537,8 @@ def main() -> None:
                 request_id, operation, arguments = json.loads(line)
                 try:
                     response = [request_id, "", getattr(controller, operation)(**arguments)]
+                except PortTakenError as error:
+                    response = [request_id, str(error), error.conflict]
                 except (OperatorError, OSError) as error:
                     response = [request_id, str(error), None]
                 responses.write(json.dumps(response).encode() + b"\n")

@@ -13,6 +13,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -31,6 +32,10 @@ _AUTOSTARTED = pytest.StashKey["Cluster"]()
 """The pytest stash key for the cluster that `orrery_autostart` started."""
 _PREPARED = pytest.StashKey["Cluster | None"]()
 """The pytest stash key for the instance whose controller imports the services during the collection."""
+_RESERVED = pytest.StashKey["Cluster"]()
+"""The pytest stash key for the project's cluster, whose variables are set before it starts."""
+_NOTICE = pytest.StashKey[str]()
+"""The pytest stash key for the notice about a private network."""
 _ATTACHED = pytest.StashKey["Cluster"]()
 """The pytest stash key for the cluster of `orrery run`, if it was needed before `orrery_cluster`."""
 _SESSION_FIXTURES: pytest.StashKey[SessionFixtures] = pytest.StashKey()
@@ -54,23 +59,74 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """Starts the cluster before the application is imported, if `orrery_autostart` is set."""
+    """Sets the variables of a project's cluster before the application is imported, and starts it if that is set."""
     arguments = early_config.known_args_namespace
     if arguments.help or arguments.version:
         return
-    if not early_config.getini("orrery_autostart"):
-        if (early_config.rootpath / "orrery.toml").exists():
-            _prepare_controller(early_config)
+    starts = early_config.getini("orrery_autostart")
+    if not starts and _find_project_dir(early_config) is None:
         return
-    cluster = _start_cluster(early_config, {}, pytest.UsageError)
-    early_config.stash[_AUTOSTARTED] = cluster
-    early_config.add_cleanup(cluster.close)
+    from orrery.testing.command import run_data_dir
+
+    if run_data_dir() and not starts:
+        return
+    if not run_data_dir():
+        _reserve_cluster(early_config)
+    if starts:
+        cluster = _start_cluster(early_config, {}, pytest.UsageError)
+        early_config.stash[_AUTOSTARTED] = cluster
+        early_config.add_cleanup(cluster.close)
+    else:
+        cluster = early_config.stash[_RESERVED]
     monkeypatch = pytest.MonkeyPatch()
     early_config.add_cleanup(monkeypatch.undo)
     inherited_dir = os.environ.get("ORRERY_DATA_DIR")
     _set_variables(cluster, monkeypatch)
     if inherited_dir and _is_xdist_main_process(early_config):
         monkeypatch.setenv("ORRERY_DATA_DIR", inherited_dir)  # The workers must recognize an enclosing `orrery run`.
+
+
+def _find_project_dir(config: pytest.Config) -> Path | None:
+    """Returns the directory of the project file for pytest's root, or else for the tests that the command names."""
+    arguments = getattr(config.known_args_namespace, "file_or_dir", None) or ["."]
+    named: list[Path] = [config.invocation_params.dir / argument.partition("::")[0] for argument in arguments]
+    starts = config.rootpath, *named
+    for start in starts:
+        for directory in (start, *start.parents):
+            if os.path.isfile(directory / "orrery.toml"):  # noqa: PTH113 - it never raises
+                return directory
+            if os.path.lexists(directory / ".git"):
+                break
+    # A repository's root often has the project in a directory such as `backend`, whose cluster is then running.
+    files = [file for start in starts for file in start.glob("*/orrery.toml") if file.with_name(".orrery").is_dir()]
+    return files[0].parent if files else None
+
+
+def _reserve_cluster(config: pytest.Config) -> None:
+    from orrery.testing.cluster import Cluster
+    from orrery.testing.command import ClusterError
+
+    cluster = Cluster(**_default_options(config))
+    config.add_cleanup(cluster.close)
+    try:
+        notice = cluster._reserve()
+    except ClusterError as error:
+        raise pytest.UsageError(f"orrery: {error}\nTests that use no server can run with `-p no:orrery`.") from None
+    config.stash[_RESERVED] = cluster
+    config.stash[_NOTICE] = notice
+
+
+def pytest_terminal_summary(terminalreporter: Any, exitstatus: int, config: pytest.Config) -> None:
+    """Reports a private network, and explains the refused connections of a run whose cluster was never started."""
+    if notice := config.stash.get(_NOTICE, ""):
+        terminalreporter.write_line(f"orrery: {notice}")
+    cluster = config.stash.get(_RESERVED, None)
+    has_failed = exitstatus in (pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.INTERRUPTED)
+    if has_failed and cluster is not None and cluster._is_reserved and not _is_parallel(config):
+        terminalreporter.write_line(
+            "orrery: the variables name a temporary cluster, which starts with the first test that takes a fixture of "
+            "Orrery. To start it before all imports and tests, set `orrery_autostart = true`."
+        )
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -117,7 +173,7 @@ def _running_cluster(session: pytest.Session, *, has_options: bool) -> Cluster |
 
 
 def _prepare_controller(config: pytest.Config) -> None:
-    if _PREPARED in config.stash:
+    if _PREPARED in config.stash or _RESERVED in config.stash:
         return
     from orrery.testing.cluster import Cluster
     from orrery.testing.command import ClusterError, run_data_dir
@@ -219,7 +275,7 @@ def _prepare_test(cluster: Cluster, request: pytest.FixtureRequest) -> None:
     if session.stash.get(_HAS_HAD_RESET, False):
         return
     # A reset would end the transaction in which Django keeps the data of a test class.
-    repeats_class_setup = is_django_database_test(request.cls) and cluster._has_postgres
+    repeats_class_setup = is_django_database_test(request.cls, cluster._django_vendors)
     if repeats_class_setup:
         request.cls.tearDownClass()
         request.cls.doClassCleanups()
@@ -319,13 +375,17 @@ def pytest_runtest_teardown(item: pytest.Item) -> None:
 
 
 def _default_options(config: pytest.Config) -> dict[str, Any]:
-    from orrery.testing.command import COMMAND_VARIABLE
+    from orrery.testing.command import COMMAND_VARIABLE, run_data_dir
 
-    defaults: dict[str, Any] = {"project_dir": config.rootpath, "command": os.environ.get(COMMAND_VARIABLE)}
+    project_dir = _find_project_dir(config) or config.rootpath
+    defaults: dict[str, Any] = {"project_dir": project_dir, "command": os.environ.get(COMMAND_VARIABLE)}
     command = config.getini("orrery_command")
     if command and not defaults["command"]:
         is_relative_path = os.sep in command and not command.startswith("~")
         defaults["command"] = config.rootpath / command if is_relative_path else command
+    # Only one cluster can have the project's fixed ports.
+    if _is_parallel(config) or run_data_dir():
+        defaults["ports"] = "auto"
     return defaults
 
 
@@ -333,15 +393,14 @@ def _start_cluster(
     config: pytest.Config, options: dict[str, Any], error_type: Callable[[str], BaseException]
 ) -> Cluster:
     from orrery.testing.cluster import Cluster
-    from orrery.testing.command import ClusterError, run_data_dir
+    from orrery.testing.command import ClusterError
 
     defaults = _default_options(config)
-    is_parallel = _is_parallel(config)
-    # Only one cluster can have the project's fixed ports.
-    if is_parallel or run_data_dir():
-        defaults["ports"] = "auto"
-    defaults["attach"] = not is_parallel and not options
+    defaults["attach"] = not _is_parallel(config) and not options
+    reserved = config.stash.get(_RESERVED, None)
     try:
+        if reserved is not None and reserved._is_reserved and not options:
+            return reserved.__enter__()
         cluster = Cluster(**{**defaults, **options})
         if prepared := config.stash.get(_PREPARED, None):
             cluster._adopt_controller(prepared)

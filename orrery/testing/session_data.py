@@ -101,7 +101,7 @@ class SessionData:
         """Gives the stopped nodes of these services their saved data."""
         for name, node in state.nodes.items():
             if node.service in services:
-                if not SERVICES[node.service].runs_external_server:  # Orrery's truncations keep a file's time.
+                if not SERVICES[node.service].external:  # Orrery's truncations keep a file's time.
                     forget_copies(self._directory.data_path(name))
                 mirror(self._root / name, self._directory.data_path(name))
 
@@ -136,8 +136,8 @@ class SessionData:
             elif entries:
                 requested.add(service)
                 has_writes = any(entry.access == "write" for entry in entries)
-                # A SELECT can call a function that writes.
-                if has_writes or log.overwritten or SERVICES[service].runs_external_server:
+                external = SERVICES[service].external
+                if has_writes or log.overwritten or (external and external.reads_can_write):
                     written.add(service)
         return requested, written
 

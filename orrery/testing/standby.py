@@ -139,7 +139,7 @@ class Standbys:
 
         `with_data` are the services that do not start empty. In a standby, only external servers can have data.
         """
-        self._is_wanted = all(SERVICES[service].runs_external_server for service in with_data)
+        self._is_wanted = all(SERVICES[service].external for service in with_data)
         if not self._is_wanted:
             self.close()
         if self._serving is None or time.monotonic() - self._last_reset_s > SHORT_TEST_S:
@@ -206,11 +206,11 @@ def _services_to_start(state: ClusterState, used: Collection[str]) -> Collection
     setting_names = [name for settings in state.settings.values() for name in settings]
     has_shared_ports = state.ports is not None or bool(state.container_ports)
     has_other_ports = has_shared_ports or any("listen" in name for name in setting_names)
-    if has_other_ports or state.dev or state.users_keys_file or "telemetry" in all_services:
+    if has_other_ports or state.dev or state.users_keys_file:
         return all_services
     if _named_files(state):  # A later start could read what the test has written to them.
         return all_services
-    if any(SERVICES[service].runs_external_server for service in all_services):
+    if any(SERVICES[service].external or SERVICES[service].observes_others for service in all_services):
         return all_services
     for service in set(used) & set(all_services):
         needed = layout.services_with_dependencies([service], state.profile)

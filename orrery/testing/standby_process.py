@@ -61,7 +61,7 @@ class StandbyProcess:
         """The service that the clients of each port need."""
         datagram_ports = []
         for node in nodes:
-            if node.service.runs_external_server:
+            if node.service.external:
                 continue  # An external server binds its ports itself, so its node starts after the takeover.
             for name, port in node.service.ports.items():
                 number = node.ports[name]
@@ -100,7 +100,7 @@ class StandbyProcess:
                 task.cancel()
 
     async def _run_node(self, node: Node, stop: StopSignal, colocation: StartupCoordinator) -> None:
-        if node.service.runs_external_server:
+        if node.service.external:
             await stop.wait_for(self.has_taken_over)
         if node.service.name not in self._first_services:
             await stop.wait_for(self.all_start)

@@ -18,9 +18,10 @@ Fields = dict[str, str]
 
 
 def check_common_name(name: str) -> None:
-    """Raises OperatorError for the name of a node's certificate. The gateway presents one for anonymous clients."""
+    """Raises OperatorError for the name of a node's certificate. An HTTP proxy presents one for anonymous clients."""
     service, _, number = name.rpartition("-")
-    if (service in SERVICES and number.isdecimal()) or name in ("gateway", "console"):
+    is_proxy = name in SERVICES and SERVICES[name].proxies_http
+    if (service in SERVICES and number.isdecimal()) or is_proxy or name == "console":
         raise OperatorError(
             f"the certificate {name!r} belongs to the cluster's own processes; use `orrery users certificates issue`",
             code=2,

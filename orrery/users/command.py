@@ -1,10 +1,9 @@
 """The arguments of `orrery users`."""
 
-import os
 from argparse import ArgumentParser
 from typing import Any
 
-from plugin.arguments import Actions, add_data_dir, add_subcommand_parser
+from plugin.arguments import Actions, add_addresses_option, add_data_dir, add_subcommand_parser
 
 
 def add_arguments(command: ArgumentParser) -> None:
@@ -14,12 +13,7 @@ def add_arguments(command: ArgumentParser) -> None:
     def add(parent: Actions, name: str, text: str, *positional: str) -> ArgumentParser:
         action = add_subcommand_parser(parent, name, text)
         add_data_dir(action)
-        action.add_argument(
-            "--kv-peers",
-            metavar="HOST:PORT,...",
-            default=os.environ.get("ORRERY_USERS__KV_PEERS") or None,
-            help="kv's peer ports in a cluster that `orrery up` did not start (default: $ORRERY_USERS__KV_PEERS)",
-        )
+        add_addresses_option(action, "--kv-peers", "ORRERY_USERS__KV_PEERS", "kv's peer ports")
         for each in positional:
             action.add_argument(each, metavar=each.upper())
         return action

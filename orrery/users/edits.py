@@ -7,7 +7,7 @@ from argparse import Namespace
 from typing import Any
 
 from cluster.deployment.catalog import SERVICES
-from cluster.users.access import is_gateway_certificate
+from cluster.users.access import find_certificate_problem
 from cluster.users.changes import Change
 from cluster.users.directory import Directory
 from cluster.users.passwords import CREDENTIAL_BYTES_MAX, make_verifiers
@@ -130,11 +130,9 @@ def _parse_grant(options: Namespace) -> Grant:
 def list_rows(options: Namespace, directory: Directory) -> list[Row]:
     """Returns the rows of a `list` subcommand. They contain no secrets. Raises OperatorError."""
     if options.action in ("list", "certificates"):
-        for name in filter(is_gateway_certificate, directory.certificates):
-            owner = directory.certificates[name].name
-            print_error(
-                f"warning: the certificate {name} of the user {owner} is ignored, because a gateway presents it"
-            )
+        for name, owner in directory.certificates.items():
+            if problem := find_certificate_problem(name):
+                print_error(f"warning: the certificate {name} of the user {owner.name} is ignored, because {problem}")
     if options.action == "list":
         return [
             {"name": user.name, "roles": list(user.roles), "scope": user.scope or ALL}

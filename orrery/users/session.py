@@ -23,7 +23,9 @@ from orrery.users.edits import Row, edit, list_rows, prepare_password
 from orrery.users.importing import import_all
 from orrery.users.prometheus_token import ensure_token_file
 from plugin.connection import create_authenticated_net, create_client_net
+from plugin.credentials import USERS_KV_PEERS
 from plugin.errors import OperatorError
+from plugin.local.given_address import check_given_address
 from plugin.local.liveness import is_alive
 from plugin.local.nodes import cluster_nodes, require_running_cluster
 from plugin.local.state import ClusterDirectory, ClusterState
@@ -48,6 +50,8 @@ async def _connect_and_run(options: Namespace) -> None:
     directory = ClusterDirectory(options.data_dir)
     clock = SystemClock()
     random = SystemRandomness()
+    if options.kv_peers:
+        check_given_address(options.data_dir, "kv", USERS_KV_PEERS, options.kv_peers)
     state = None if options.kv_peers else directory.require_state()
     if state is None:
         peers = options.kv_peers.split(",")

@@ -1,7 +1,6 @@
 """The files of one backup, as a service reads and writes them. A name starts with the service: `kv/1/8812-3`."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
-from typing import NamedTuple
 
 import msgspec
 
@@ -52,18 +51,8 @@ class BackupReader:
         show_status(f"{format_size(self._progress_bytes)}: {name}")
 
 
-class InClusterRepository(NamedTuple):
-    """The location of a repository that is stored in the cluster that is being backed up."""
-
-    bucket: str
-    prefixes: tuple[str, ...]
-
-
 class BackupWriter(BackupReader):
     """Adds one service's files to a new backup. It can also read the files that have been added."""
-
-    excluded: InClusterRepository | None = None
-    """The repository's own objects, which the backup must omit. None if the repository is outside the cluster."""
 
     def begin_service(self) -> None:
         """Starts or retries the backup of a service. `try_reuse_file` can reuse the files of a failed attempt."""

@@ -41,7 +41,7 @@ class ClusterAccess:
     http_net: Net | None = None
     """The network for HTTP/1.1 clients in a secure cluster, where `runtime.net` negotiates HTTP/2."""
     is_temporary: bool = True
-    """Whether the cluster exists only for this test. If not, workloads must write nothing that prevents a rollback."""
+    """Whether the cluster exists only for this test. If not, optional workloads that leave data are omitted."""
 
     @property
     def http_runtime(self) -> Runtime:

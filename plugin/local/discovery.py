@@ -33,6 +33,12 @@ class NamedDirectory(str):
     __slots__ = ()
 
 
+class OptionAddress(str):
+    """An address that an option of the command line gives, as opposed to a variable of the shell."""
+
+    __slots__ = ()
+
+
 class Location(NamedTuple):
     """The result of a search."""
 
@@ -67,6 +73,8 @@ def locate(start: Path | None = None) -> Location:
                 break
         elif not has_left_repository and _has_cluster_for_subdirectories(directory):
             return Location(ParentCluster(data_dir), None, foreign)
+        if _is_linked_worktree(directory):
+            break
         if os.path.lexists(directory / ".git"):
             has_left_repository = True
     return Location(DATA_DIR, None, foreign)
@@ -92,6 +100,18 @@ def is_node_configuration(document: Mapping[str, object]) -> bool:
         return False
     has_section = any(isinstance(document.get(name), dict) for name in _NODE_SECTIONS)
     return has_section or any(key in document for key in ("node", "data_dir", "routes", "upstreams"))
+
+
+def _is_linked_worktree(directory: Path) -> bool:
+    """Returns whether `git worktree add` created the directory. Unlike a submodule, it is a checkout of its own."""
+    try:
+        if not (directory / ".git").is_file():
+            return False
+        with (directory / ".git").open("rb") as file:
+            link = os.fsdecode(file.readline(PROJECT_BYTES_MAX))
+    except OSError:
+        return False
+    return Path(link.strip()).parent.name == "worktrees"
 
 
 def _is_own(path: Path) -> bool:

@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 from cluster.deployment.catalog import SERVICES, import_service_module, services_with_module
 from cluster.deployment.topology import client_certificate
+from cluster.deployment.variables import AWS_PORT_VARIABLE, CONSOLE_VARIABLE, HOST_VARIABLE, port_variable
 from cluster.spec import AWS_ROOT_ACCESS_KEY, AWS_ROOT_SECRET, CERTIFICATE_VARIABLES, FAULT_VARIABLES, TOKEN_VARIABLE
 from cluster.users.tokens import FAULTS, read_cluster_token
 from plugin.local.nodes import (
@@ -19,7 +20,6 @@ from plugin.local.nodes import (
 from plugin.local.state import ClusterDirectory, ClusterState
 from plugin.value_files import ValueFileError, read_value_file
 
-CONSOLE_VARIABLE = "ORRERY_CONSOLE_URL"
 ROOT_ACCESS_KEY_SETTINGS = ("aws.root_access_key", "objects.root_access_key")
 
 
@@ -45,10 +45,14 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
     """Returns the environment variables that clients of the cluster's services read, except secrets."""
     certificate = client_certificate(state.certificates)
     variables = {} if certificate is None else dict(zip(CERTIFICATE_VARIABLES, certificate, strict=True))
+    variables[HOST_VARIABLE] = state.host
     for service in state.services:
         nodes = [node for node in cluster_nodes(state) if node.service.name == service]
         stable_node = node_with_stable_addresses(directory, state, nodes)
         standard_addresses = standard_endpoints(directory, state, nodes)
+        for port in SERVICES[service].standard_ports:
+            served = standard_addresses.get(port.endpoint) or stable_node.endpoints[port.endpoint]
+            variables[port_variable(port.name)] = str(served.port)
         for variable in SERVICES[service].environment:
             if not (variable.endpoint or variable.value or variable.file):
                 continue
@@ -69,6 +73,7 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
             variables["AWS_ACCESS_KEY_ID"] = key_ids.pop()
     if url := aws_endpoint(directory, state):
         variables["AWS_ENDPOINT_URL"] = str(url)
+        variables[AWS_PORT_VARIABLE] = str(url.port)
         if "objects" in state.services and str(url).startswith("http://"):
             # Without it, Rust's object_store, which Polars and delta-rs use, rejects the address.
             variables["AWS_ALLOW_HTTP"] = "true"

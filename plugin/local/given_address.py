@@ -1,14 +1,12 @@
 """Checks an address that a command gets from a variable or an option against the cluster in its directory."""
 
-import os
 import re
 
 from plugin.errors import OperatorError
-from plugin.local.discovery import NamedDirectory
+from plugin.local.discovery import DATA_DIR, PROJECT_FILE, OptionAddress, is_project_file
 from plugin.local.nodes import cluster_nodes, require_running_service, shared_ports, standard_ports
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.loopback import is_loopback
-from runtime.terminal import print_error
 
 _FIRST_ADDRESS = re.compile(r"(?:\w++://)?(?:[^@/]*+@)?(\[[^\]]*+\]|[^:/,]*+)(?::([0-9]{1,5}))?")
 _REDIS_PORT = 6379
@@ -18,19 +16,22 @@ def check_given_address(data_dir: str, service: str, variable: str, address: str
     """Raises OperatorError if a command could change another cluster than the user expects.
 
     That is the case if the address is one of a stopped service, whose port another project may be using, or if
-    `variable` and --data-dir name different clusters. Without --data-dir, such a variable only causes a warning.
+    `variable` names another cluster than that of the directory or its project. An `OptionAddress` may name any.
     """
     directory = ClusterDirectory(data_dir)
-    if (state := directory.load()) is None:
-        return
-    if service in state.services and is_own_address(state, address):
+    state = directory.load()
+    if state is not None and service in state.services and is_own_address(state, address):
         require_running_service(directory, state, service)
-    elif os.environ.get(variable) == address:
-        if isinstance(data_dir, NamedDirectory):
-            raise OperatorError(
-                f"{variable} is not an address of the cluster in {directory.root}; unset it, or omit --data-dir", code=2
-            )
-        print_error(f"warning: using {variable}, which is not an address of the cluster in {directory.root}")
+        return
+    if isinstance(address, OptionAddress):
+        return
+    has_project = directory.root.name == DATA_DIR and is_project_file(directory.root.parent / PROJECT_FILE)
+    if state is not None or has_project:
+        raise OperatorError(
+            f"{variable} is not an address of the cluster in {directory.root}; "
+            "unset it to use that cluster, or run the command in a directory without one",
+            code=2,
+        )
 
 
 def is_own_address(state: ClusterState, address: str) -> bool:

@@ -12,6 +12,7 @@ from plugin.local.liveness import is_alive
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from plugin.value_files import read_value_file
 from runtime.real.socket_handoff import socket_name
+from runtime.terminal import print_error
 
 CONSOLE_PORT = 190
 """The console's port, as an offset from the cluster's port base."""
@@ -120,9 +121,14 @@ def standard_ports(state: ClusterState, service: str) -> list[StandardPort]:
     declared = SERVICES[service].standard_ports
     if service == aws_service(state):
         declared += (StandardPort(AWS_PORT_NAME, SERVICES[service].aws_endpoint, AWS_PORT),)
+    requested = set(state.services) - set(state.dependencies)
     ports = []
     for port in declared:
-        numbers = state.ports.get(port.name, [port.number])
+        if port.name == AWS_PORT_NAME:
+            is_wanted = not requested.isdisjoint(AWS_SERVICES)
+        else:
+            is_wanted = service not in state.dependencies
+        numbers = state.ports.get(port.name, [port.number] if is_wanted else [])
         ports += [replace(port, number=number) for number in numbers if number]
     return ports
 
@@ -203,6 +209,15 @@ def require_running_service(directory: ClusterDirectory, state: ClusterState, se
     """Raises OperatorError if no node of a service runs. Another cluster may then be listening on its addresses."""
     if not any(node.service == service and is_alive(node.pid, node.start) for node in state.nodes.values()):
         raise OperatorError(f"no process of {service} is running in {directory.root}; `orrery up` starts it")
+
+
+def report_held_deliveries(state: ClusterState) -> None:
+    """Prints to standard error how to release the HTTP deliveries that a restored cluster holds, if it holds any."""
+    settings = {service: SERVICES[service].hold_setting for service in state.services}
+    held = [path for service, path in settings.items() if state.settings.get(service, {}).get(path)]
+    if held:
+        options = " ".join(f"--set {setting}=false" for setting in held)
+        print_error(f"HTTP deliveries are on hold; once no other cluster sends them, run `orrery up {options}`")
 
 
 def cluster_ports(state: ClusterState) -> list[int]:

@@ -17,6 +17,7 @@ from plugin.errors import OperatorError
 from plugin.local.accounts import Account
 from plugin.local.liveness import is_alive, is_process_of_root, is_process_suspended
 from plugin.local.locks import hold_command_lock, wait_for_release
+from plugin.local.upgrade import upgrade_state
 from runtime.platform import sync_file
 from runtime.toml_writer import Value
 
@@ -27,21 +28,6 @@ FORMAT_WITH_USERS = 2
 BACKUP_SCRATCH = "orrery-backup-scratch"
 """The directory in `data` for a backup's temporary files. Leftovers in it are deleted, so its name is distinctive."""
 
-MOVED_NODES = {"objects-5": 190}
-"""The former port offset of each node that release 0.3 moved. Existing clusters keep those ports."""
-
-_OMITTED_IF_UNSET = (
-    "member_ids",
-    "left",
-    "users_keys_file",
-    "dev",
-    "ports_are_public",
-    "public_console_port",
-    "container_ports",
-    "is_temporary",
-    "proxies_http",
-)
-"""Release 0.2 rejects unknown fields, so every later field is written only if it is set."""
 
 Desired = Literal["running", "stopped", "killed"]
 
@@ -95,6 +81,8 @@ class ClusterState:
     """Whether the cluster is in development mode."""
     ports: dict[str, list[int]] | None = None
     """The standard ports that were moved or turned off, by name. None if the cluster serves no standard ports."""
+    dependencies: list[str] = field(default_factory=list)
+    """The services that run only because others need them. They serve only the standard ports that `ports` names."""
     ports_are_public: bool = False
     """Whether the standard ports listen on all interfaces, as in a container. The nodes' own ports never do."""
     public_console_port: int = 0
@@ -105,6 +93,8 @@ class ClusterState:
     """Whether the cluster belongs to `orrery run`, `orrery explore` or the fixtures, which delete it."""
     proxies_http: bool = False
     """Whether the cluster was started with `--http`. It is not in `settings`, because a backup restores those."""
+    started_by: str = ""
+    """The version that last started a node, and so has checked the versions of the others. It is empty before 0.7."""
     unknown: dict[str, object] = field(default_factory=dict)
     """The fields in the state file that this release does not recognize, written by a later release."""
 
@@ -133,6 +123,7 @@ class ClusterDirectory:
         self.console_key = self.secrets / "console"
         self.console_edit_key = self.secrets / "console-edit"
         """A key that has the permissions of `console_key`, and can also change data in a cluster without users."""
+        self.console_sessions = self.secrets / "console-sessions"
         self.console_login = self.secrets / "console-login.toml"
         """The console's single sign-on configuration, which the operator writes."""
         self.console_targets_path = self.root / "config" / "console.json"
@@ -170,7 +161,7 @@ class ClusterDirectory:
         """Creates the directories. Raises OperatorError if they are not writable."""
         try:
             for name in ("config", "logs", "data"):
-                (self.root / name).mkdir(parents=True, exist_ok=True)
+                (self.root / name).mkdir(mode=0o700, parents=True, exist_ok=True)
             with tempfile.TemporaryFile(dir=self.root):
                 pass
         except OSError as error:
@@ -185,9 +176,9 @@ class ClusterDirectory:
             document = json.loads(self.state_file.read_text(encoding="utf-8"))
             if document.pop("format") not in (FORMAT, FORMAT_WITH_USERS):
                 raise ValueError("it was written by another version of Orrery")
+            upgrade_state(document)
             nodes = {name: NodeState(**node) for name, node in document.pop("nodes").items()}
             cuts = [(source, target) for source, target in document.pop("cuts", [])]
-            document.setdefault("first_ports", {name: port for name, port in MOVED_NODES.items() if name in nodes})
             known = {state_field.name for state_field in fields(ClusterState)}
             unknown = {name: document.pop(name) for name in document.keys() - known}
             state = ClusterState(**document, nodes=nodes, cuts=cuts, unknown=unknown)
@@ -243,14 +234,7 @@ class ClusterDirectory:
         version = FORMAT_WITH_USERS if state.users_keys_file else FORMAT
         document = {"format": version, **cast("dict[str, object]", asdict(state))}
         del document["unknown"]
-        for name in _OMITTED_IF_UNSET:
-            if not document[name]:
-                del document[name]
-        if state.ports is None:
-            del document["ports"]
         document["first_ports"] = {name: port for name, port in state.first_ports.items() if name in state.nodes}
-        if not any(name in state.nodes for name in MOVED_NODES):
-            del document["first_ports"]
         document |= state.unknown
         write_atomically(self.state_file, json.dumps(document, indent=2) + "\n")
 

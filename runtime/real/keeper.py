@@ -130,10 +130,14 @@ class Keeper:
             raise ChildProcessError("the keeper process exited unexpectedly")
         return self._exit_code
 
+    def send_signal(self, number: int, pid: int = 0) -> None:
+        """Signals the running command, or else the process `pid`, with the privileges of the commands."""
+        self._send(signal=number, pid=pid)
+
     async def stop(self, number: int, within_s: float) -> None:
         """Signals the command, if one is running, and waits at most `within_s` seconds for its exit."""
         if self.is_busy:
-            self._send(signal=number)
+            self.send_signal(number)
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._idle.wait(), within_s)
 

@@ -114,7 +114,7 @@ class _Keeper:
     def _execute(self, request: dict[str, Any]) -> None:
         if "signal" in request:
             if self._child is not None:
-                _send(self._child.pid, request["signal"])
+                _send(request["pid"] or self._child.pid, request["signal"])
             return
         self._request = request
         try:

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from json import detect_encoding
 
 FileStamp = tuple[int, int, int] | None
 """A file's modification time, size and inode number, or None if the file does not exist."""
@@ -24,19 +24,28 @@ async def append_bytes(path: str, data: bytes) -> None:
 
 
 def decode_text(data: bytes, path: str) -> str:
-    """Decodes a file as UTF-8, or as UTF-16 if it has a byte-order mark, as files saved on Windows often do.
+    """Decodes a file in UTF-8, UTF-16 or UTF-32. Raises ValueError with the file name and line number."""
+    text = _decode(data, path, "strict")
+    if "\0" in text:
+        raise ValueError(f"{path}: this is not text; save the file as UTF-8")
+    return text
 
-    Raises ValueError with the file name and line number.
+
+def to_utf8(data: bytes, path: str) -> bytes:
+    """Converts a script to UTF-8 without a byte order mark. Raises ValueError with the file name and line number.
+
+    A script in an 8-bit encoding keeps its bytes, because it can declare that encoding to its interpreter.
     """
-    encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
+    return _decode(data, path, "surrogateescape").encode(errors="surrogateescape")
+
+
+def _decode(data: bytes, path: str, errors: str) -> str:
+    # The first four bytes decide (RFC 4627, section 3). Statistical detectors misread short files, even in ASCII.
     try:
-        text = data.decode(encoding)
+        return data.decode(detect_encoding(data), errors)
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise ValueError(f"{path}, line {line}: this is not UTF-8; save the file as UTF-8") from error
-    if "\0" in text:
-        raise ValueError(f"{path}: this looks like UTF-16 or no text at all; save the file as UTF-8")
-    return text
 
 
 def _append(path: str, data: bytes) -> None:

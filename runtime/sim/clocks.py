@@ -34,8 +34,6 @@ class SimClock:
         self._start_s += kept_s
         self._rate = rate
 
-    drift = set_rate  # The name in earlier releases.
-
 
 class SeededRandomness:
     """A `Randomness` backed by a seeded generator."""

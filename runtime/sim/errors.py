@@ -40,6 +40,3 @@ class HostCrashed(BaseException):
 
 class HostDown(Exception):
     """Raised to outside callers that await a task of a terminated host."""
-
-
-Leak = DeterminismLeak  # The name in earlier releases.

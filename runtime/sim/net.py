@@ -200,11 +200,9 @@ class SimNet(NetworkFabric):
             else:
                 end.kernel_close(reset=self.random.random() < 0.5)
 
-    half_open = make_half_open  # The name in earlier releases.
-    lose = set_datagram_loss  # The name in earlier releases.
-    mend = heal_link  # The name in earlier releases.
-    reset = reset_connections  # The name in earlier releases.
-    slow = set_latency_factor  # The name in earlier releases.
+    lose = set_datagram_loss
+    reset = reset_connections
+    slow = set_latency_factor
 
 
 def _directions(source: str, target: str, *, both: bool) -> list[tuple[str, str]]:

@@ -228,9 +228,6 @@ class SimHost(NetworkHost):
             self._loop.fail(error)
         self._end_process(power_lost=False)
 
-    drift = set_clock_rate  # The name in earlier releases.
-    tell = record_event  # The name in earlier releases.
-
 
 class World:
     """A simulated cluster environment, fully determined by its seed. `run` creates it."""
@@ -318,8 +315,6 @@ class World:
         finally:
             failpoints.disarm_all()
         return outcome
-
-    tell = record_event  # The name in earlier releases.
 
 
 class WorldFailpoints:

@@ -7,12 +7,14 @@ from msgspec import Meta
 from cluster.aws.config import AwsSection
 from cluster.service.config import ReplicatedConfig, ReplicationSection
 from cluster.telemetry.config import AdminSection
+from services.broker.spec import SPEC
+from services.broker.topics.configs import config_validation_error
 
 
 class BrokerSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The `[broker]` configuration section."""
 
-    listen: str = "127.0.0.1:9092"
+    listen: str = SPEC.default_address("client")
     """host:port of the Kafka listener."""
     advertise: str = ""
     """host:port advertised to clients for `listen`. Empty: same as `listen`. If it is wrong, clients can bootstrap but
@@ -28,7 +30,7 @@ class BrokerSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     """A file with the host:port at which the Kafka port of a single broker in a container is published. Clients in the
     container's networks are given the address to which they connected. `orrery container` sets it.
     """
-    grpc_listen: str = "127.0.0.1:9094"
+    grpc_listen: str = SPEC.default_address("grpc")
     """host:port of the gRPC API for queues and topics. It is advertised with the host of `advertise`."""
     sqs_listen: str = ""
     """host:port of the SQS API, conventionally on port 9324. Empty: disabled."""
@@ -56,6 +58,10 @@ class BrokerSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     """
     default_partitions: Annotated[int, Meta(ge=1, le=10_000)] = 1
     """Number of partitions for a topic that is created without a partition count."""
+    topic_defaults: tuple[str, ...] = ()
+    """Entries such as `retention.ms=-1`, which a topic gets unless it sets the name itself. A topic takes them when it
+    is created or altered.
+    """
     group_delay_ms: Annotated[int, Meta(ge=0, le=60_000)] = 500
     """Milliseconds that the first consumers of a group wait for more to join. Each later consumer triggers
     a rebalance.
@@ -67,11 +73,22 @@ class BrokerSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     offsets_retention_hours: Annotated[int, Meta(ge=1, le=100_000)] = 168
     """Hours for which the offsets of an empty group are retained."""
 
-    members: tuple[str, ...] = ("broker-1=127.0.0.1:9093",)
+    members: tuple[str, ...] = SPEC.default_members
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if reason := config_validation_error(self.default_topic_configs):
+            raise ValueError(f"topic_defaults: {reason}")
+
+    @property
+    def default_topic_configs(self) -> dict[str, str]:
+        return dict(entry.partition("=")[::2] for entry in self.topic_defaults)
 
 
 class BrokerConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The configuration of a broker process."""
+
+    spec = SPEC
 
     node: Annotated[str, Meta(min_length=1)] = "broker-1"
     """This member's name; one of those in [broker] members."""
@@ -82,8 +99,7 @@ class BrokerConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw
 
     @property
     def endpoints(self) -> dict[str, str]:
-        address = self.broker.advertise or self.broker.listen
-        host = address.rpartition(":")[0]
-        port = self.broker.grpc_listen.rpartition(":")[2]
-        sqs = {"sqs": f"{host}:{self.broker.sqs_listen.rpartition(':')[2]}"} if self.broker.sqs_listen else {}
-        return {"kafka": address, "grpc": f"{host}:{port}", **sqs}
+        endpoints = self.endpoints_of("client") | self.endpoints_of("grpc")
+        if self.broker.sqs_listen:
+            endpoints["sqs"] = self.advertised_address("sqs")
+        return endpoints

@@ -5,6 +5,7 @@ import logging
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 
+from cluster.aws.regions import SEPARATE_REGIONS
 from cluster.jobs import Work, spawn_job
 from cluster.membership.core import Status
 from cluster.pb.orrery.broker.v1 import broker_pb2
@@ -19,7 +20,6 @@ from cluster.replica.commands import CommandRefused
 from cluster.replica.engine_directory import open_or_rebuild
 from cluster.replica.leadership_balance import LeadershipBalancer
 from cluster.service import Process
-from cluster.service.features import FeatureGate, Features
 from cluster.service.members import Member
 from cluster.service.replicated import ReplicatedService
 from cluster.telemetry import Check
@@ -29,7 +29,7 @@ from runtime.tasks import TaskScope
 from services.broker.api.acls import AclApi
 from services.broker.api.client_requests import KafkaOperations
 from services.broker.api.configs import ConfigsApi
-from services.broker.api.consumer_groups import CONSUMER_GROUPS, ConsumerGroupsApi
+from services.broker.api.consumer_groups import ConsumerGroupsApi
 from services.broker.api.faults.injection import KafkaFaults
 from services.broker.api.fetch import FetchApi
 from services.broker.api.group_offsets import GroupOffsetsApi
@@ -68,13 +68,7 @@ from services.broker.metrics import GroupMetrics, KafkaMetrics, TopicMetrics, Tr
 from services.broker.node import BrokerNode
 from services.broker.permissions import PERMISSIONS
 from services.broker.queues.commands import Queues
-from services.broker.queues.service import (
-    IMMEDIATE_PURGE,
-    QUEUE_POLICIES,
-    RELOCATION_QUEUE_ID,
-    RESTORE_DEAD_LETTERS,
-    QueueService,
-)
+from services.broker.queues.service import RECEIVE_ATTEMPTS, QueueService
 from services.broker.recovery import OffsetRecovery
 from services.broker.shard.checkpoint import DamagedCheckpoint, PersistentShardMachine, ShardDisk
 from services.broker.shard.machine import ShardSection, ShardSectionId, StructStateSection
@@ -93,17 +87,20 @@ _log = logging.getLogger(__name__)
 
 RETRY_S = 0.5
 BARRIER_S = 10.0
-SERVICE = "orrery.broker.v1.Features"
-METHOD = "List"
-FEATURES = Features(
-    SERVICE, METHOD, (QUEUE_POLICIES, RELOCATION_QUEUE_ID, RESTORE_DEAD_LETTERS, IMMEDIATE_PURGE, CONSUMER_GROUPS)
-)
 
 
 class BrokerService(ReplicatedService[BrokerConfig]):
     """A broker: a replica of the catalog and of every shard, and the listeners."""
 
     name = "broker"
+    features = (SEPARATE_REGIONS, RECEIVE_ATTEMPTS)
+    established_features = (
+        "queue-policies",
+        "relocation-queue-id",
+        "restore-dead-letters",
+        "immediate-purge",
+        "consumer-groups",
+    )
     permissions = PERMISSIONS
     fixed_settings = SPEC.fixed_settings
     _node: BrokerNode | None = None
@@ -154,8 +151,10 @@ class BrokerService(ReplicatedService[BrokerConfig]):
             clock=offset.shift(self.retention_clock.skew_corrected),
             random=runtime.random,
             agreed_clock=offset.shift(self.retention_clock),
+            clock_offset_ms=lambda: int(offset.offset_s * 1000),
             seems_gone=self._is_failed_or_left,
             disk_full_reason=lambda: self.full_disks.reject_reason,
+            topic_defaults=self.config.broker.default_topic_configs,
         )
         self._node = node
         offset_recovery = OffsetRecovery(node)
@@ -179,7 +178,6 @@ class BrokerService(ReplicatedService[BrokerConfig]):
             disks, transactions.hold_for_backup, TransferMarker(node).read, reconciler.report_stored_logs
         )
         add_SegmentsServicer_to_server(segments, self.internal_port.server)
-        FEATURES.register_rpc(self.internal_port.server)
         group_settings = GroupSettings(
             initial_delay_ms=self.config.broker.group_delay_ms,
             consumer_session_timeout_ms=self.config.broker.consumer_session_timeout_ms,
@@ -188,14 +186,18 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         groups = GroupCoordinator(node, group_settings)
         stalls = self._stalls = StallDetector(node, groups)
         GroupMetrics(self.process.metrics, node, groups, stalls)
-        gate = self.create_feature_gate(FEATURES)
-        queue_service = QueueService(node, gate.is_supported, immediate_purge=self.process.dev.immediate_purge)
+        queue_service = QueueService(
+            node,
+            self.feature_gate.is_supported,
+            immediate_purge=self.process.dev.immediate_purge,
+            shared_regions=self.config.aws.shared_regions,
+        )
         TopicMetrics(self.process.metrics, node)
         TransactionMetrics(self.process.metrics, transactions)
         if self.config.broker.auto_leader_rebalance:
             balancer = LeadershipBalancer(node.leader_preferences, self.process.runtime.clock, self.full_disks.members)
             self._jobs["leader balancing"] = balancer.run
-        cleaner = Cleaner(node, reconciler.query_incomplete_logs, is_delayed=self.process.dev.delayed_retention)
+        cleaner = Cleaner(node, reconciler.query_incomplete_logs)
         self._jobs |= {"log cleaner": cleaner.run, "stall detection": stalls.run}
         self._tasks |= {
             "groups": groups.run,
@@ -210,19 +212,19 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         # An open transaction keeps its records, so the cleaner follows the aborts.
         offset.on_advance(Stage.BEFORE, cleaner.clean)
         offset.on_advance(Stage.CONSEQUENCES, cleaner.clean)
-        self._add_kafka_ports(node, groups, transactions, gate)
+        self._add_kafka_ports(node, groups, transactions)
         self._add_grpc_port(node, groups, queue_service)
         if self.config.broker.sqs_listen:
             add_sqs_port(self.process, self.config, node, queue_service)
 
     def _add_kafka_ports(
-        self, node: BrokerNode, groups: GroupCoordinator, transactions: TransactionCoordinator, gate: FeatureGate
+        self, node: BrokerNode, groups: GroupCoordinator, transactions: TransactionCoordinator
     ) -> None:
         produce = ProduceApi(node)
         apis = (
             AclApi(),
             ConfigsApi(node, self.config.broker),
-            ConsumerGroupsApi(node, groups, gate.is_supported),
+            ConsumerGroupsApi(node, groups),
             FetchApi(node, self.process.budget),
             GroupOffsetsApi(node, groups),
             GroupsApi(node, groups),
@@ -241,7 +243,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
 
             routes, new_session = protect_routes(routes, node, self.process.users)
         operations = KafkaOperations(self.process.pipeline, [route.request for route in routes], node.catalog)
-        KafkaMetrics(self.process.metrics, operations, produce.errors)
+        KafkaMetrics(self.process.metrics, produce.errors)
         faults = KafkaFaults(operations, produce, groups)
         for name, listen in (("clients", self.config.broker.listen), ("outside", self.config.broker.outside_listen)):
             if listen:

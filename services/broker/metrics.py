@@ -8,15 +8,11 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from cluster.pipeline import CANCELLED
-from cluster.pipeline.core import UNKNOWN
-from cluster.pipeline.metrics import MetricAlias, operation_label
 from cluster.telemetry.series import labelled_metric_family
-from net.rpc.grpc_series import BUCKETS_S
-from services.broker.api.client_requests import KafkaOperations
 from services.broker.catalog import Topic
 from services.broker.errors import ErrorCode
 from services.broker.groups.coordinator import GroupCoordinator
+from services.broker.groups.group import GroupState
 from services.broker.groups.stalls import StallDetector
 from services.broker.node import BrokerNode
 from services.broker.shard.partitions import Throughput
@@ -24,26 +20,13 @@ from services.broker.transactions.coordinator import TransactionCoordinator
 
 
 class KafkaMetrics(Collector):
-    """The broker's own metrics of Kafka requests. Fetch latency includes the time that the client chose to wait."""
+    """The errors of Produce requests, by record batch."""
 
-    def __init__(
-        self, registry: CollectorRegistry, operations: KafkaOperations, produce_errors: Mapping[int, int]
-    ) -> None:
+    def __init__(self, registry: CollectorRegistry, produce_errors: Mapping[int, int]) -> None:
         self._produce_errors = produce_errors
-        self._latency = MetricAlias(
-            operations.protocol,
-            "orrery_broker_request_seconds",
-            "Latency of Kafka requests in seconds.",
-            {"request": operation_label},
-            BUCKETS_S,
-            includes=lambda operation, result: (
-                result.outcome != CANCELLED and operation.name not in ("ApiVersions", UNKNOWN)
-            ),
-        )
         registry.register(self)
 
     def collect(self) -> Iterator[Metric]:
-        yield from self._latency.collect()
         text = "Record batches that Produce requests failed to append, by Kafka error."
         errors = CounterMetricFamily("orrery_broker_produce_errors", text, labels=("error",))
         for code, count in self._produce_errors.items():
@@ -98,7 +81,7 @@ class TopicMetrics(Collector):
 
 
 GROUP_SERIES_MAX = 1000
-"""The maximum number of active consumer groups that get their own metric series."""
+"""The maximum number of consumer groups that get their own metric series."""
 
 
 class GroupMetrics(Collector):
@@ -113,7 +96,8 @@ class GroupMetrics(Collector):
         registry.register(self)
 
     def collect(self) -> Iterator[Metric]:
-        states = Counter(state for _, state in self._coordinator.list_group_states().values()).items()
+        group_states = self._coordinator.list_group_states()
+        states = Counter(state for _, state in group_states.values()).items()
         text = "Number of consumer groups, by state."
         yield labelled_metric_family(GaugeMetricFamily, "orrery_broker_groups", text, ("state",), states)
         members = GaugeMetricFamily("orrery_broker_group_members", "Number of members in a group.", labels=("group",))
@@ -132,18 +116,33 @@ class GroupMetrics(Collector):
             "Partitions with unread records whose live consumer has made no progress for minutes.",
             labels=("group",),
         )
-        for name, record, group in self._coordinator.active_groups()[:GROUP_SERIES_MAX]:
+        for name, _, group in self._coordinator.active_groups()[:GROUP_SERIES_MAX]:
             members.add_metric([name], len(group.members))
             generation.add_metric([name], group.generation)
             stalled.add_metric([name], len(self._stalls.stalled.get(name, ())))
-            for topic, offsets in record.offsets.items():
-                if self._node.catalog.topic_by_id(offsets.id) is None:
-                    continue
-                topic_lag = 0
-                for partition, committed in offsets.partitions.items():
-                    topic_lag += max(0, self._node.log_end_offset(topic, partition) - committed.offset)
-                lag.add_metric([name, topic], topic_lag)
+        # A stopped group also has a lag. The active groups come first.
+        names = sorted(group_states, key=lambda name: group_states[name][1] is GroupState.EMPTY)
+        for name, topic, topic_lag in self._list_lags(names[:GROUP_SERIES_MAX]):
+            lag.add_metric([name, topic], topic_lag)
         yield from (members, generation, lag, stalled)
+
+    def _list_lags(self, names: list[str]) -> Iterator[tuple[str, str, int]]:
+        """Yields each group's lag in each topic. It reads only the partitions with a commit again for each group."""
+        node = self._node
+        lengths: dict[str, int] = {}
+        for name in names:
+            record = node.shard_for_key(name).groups.groups.get(name)
+            if record is None:
+                continue
+            for topic, offsets in record.offsets.items():
+                if node.catalog.topic_by_id(offsets.id) is None:
+                    continue
+                if topic not in lengths:
+                    lengths[topic] = sum(node.consumer_lag(topic, number) for number in node.partition_numbers(topic))
+                consumed = 0
+                for number, commit in offsets.partitions.items():
+                    consumed += node.consumer_lag(topic, number) - node.consumer_lag(topic, number, commit.offset)
+                yield name, topic, lengths[topic] - consumed
 
 
 class TransactionMetrics(Collector):

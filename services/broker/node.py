@@ -42,9 +42,13 @@ class BrokerNode:
     """Returns whether membership reports the named broker as failed or departed."""
     disk_full_reason: Callable[[], str] = lambda: ""
     """A callback that returns why a full disk blocks new records and topics, or an empty string."""
+    clock_offset_ms: Callable[[], int] = lambda: 0
+    """Returns the time by which `orrery clock advance` has moved both clocks."""
     copying: dict[int, Collection[str]] = field(default_factory=dict)
     """The logs that each broker is still copying, by broker ID. May be a few seconds stale."""
     backup_hold: BackupHold = field(default_factory=BackupHold)
+    topic_defaults: Mapping[str, str] = field(default_factory=dict)
+    """The settings that are added to a topic's configuration unless it has them."""
 
     @property
     def _all_shards(self) -> list[Shard]:
@@ -86,6 +90,21 @@ class BrokerNode:
             return 0
         partition = self.shards[catalog_topic.shards[number]].partitions.get(catalog_topic.id, number)
         return partition.log.end if partition is not None else 0
+
+    def partition_numbers(self, topic: str) -> range:
+        """Returns the numbers of a topic's partitions. A missing topic has none."""
+        catalog_topic = self.catalog.topics.get(topic)
+        return range(0 if catalog_topic is None else len(catalog_topic.shards))
+
+    def consumer_lag(self, topic: str, number: int, offset: int = -1) -> int:
+        """Returns the number of a partition's retained offsets from a committed one on. Without a commit, all count."""
+        if number not in self.partition_numbers(topic):
+            return 0
+        catalog_topic = self.catalog.topics[topic]
+        partition = self.shards[catalog_topic.shards[number]].partitions.get(catalog_topic.id, number)
+        if partition is None:
+            return 0
+        return max(0, partition.log.end - max(offset, partition.log.start))
 
     def shard_leader(self, shard: Shard) -> BrokerRecord | None:
         """Returns the record of a shard's leader, or None if there is no leader or it has not registered."""

@@ -3,15 +3,16 @@
 from cluster.pipeline.permissions import ADMIN, AUTHENTICATED, READ, WRITE, Permission
 
 PERMISSIONS: dict[str, Permission] = {
-    **{f"Queues/{name}": ADMIN.on("queue", "queue") for name in ("Create", "Configure", "Delete")},
-    **{f"Queues/{name}": ADMIN.on("queue", "queue").deleting_selectively() for name in ("Purge", "Redrive")},
-    **{f"Queues/{name}": READ.on("queue", "queue") for name in ("Describe", "ListDead", "ListMessages")},
-    "Queues/Receive": READ.as_write().on("queue", "queue").long_polling(),
+    **{f"Queues/{name}": ADMIN.on_regional("queue", "queue") for name in ("Create", "Configure", "Delete")},
+    **{f"Queues/{name}": ADMIN.on_regional("queue", "queue").deleting_selectively() for name in ("Purge", "Redrive")},
+    **{f"Queues/{name}": READ.on_regional("queue", "queue") for name in ("Describe", "ListDead", "ListMessages")},
+    "Queues/Receive": READ.as_write().on_regional("queue", "queue").long_polling(),
     **{
-        f"Queues/{name}": READ.as_write().on("queue", "queue") for name in ("Acknowledge", "Release", "Reject", "Renew")
+        f"Queues/{name}": READ.as_write().on_regional("queue", "queue")
+        for name in ("Acknowledge", "Release", "Reject", "Renew")
     },
-    **{f"Queues/{name}": ADMIN.on("queue", "queue") for name in ("Tag", "StartMove", "CancelMove")},
-    "Queues/Send": WRITE.on("queue", "queue"),
+    **{f"Queues/{name}": ADMIN.on_regional("queue", "queue") for name in ("Tag", "StartMove", "CancelMove")},
+    "Queues/Send": WRITE.on_regional("queue", "queue"),
     "Queues/List": READ,
     "Topics/Create": ADMIN.on("topic", "topic"),
     "Topics/Delete": ADMIN.on("topic", "topic"),

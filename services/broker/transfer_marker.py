@@ -1,6 +1,6 @@
 """Proves to a backup that nothing passed between the shards while it read them.
 
-A hold can miss a broker that restarts, is unreachable, or runs an earlier release. Whatever that broker proposes is
+A hold can miss a broker that restarts or is unreachable. Whatever that broker proposes is
 applied by all the others, so comparing two markers of any one broker detects it.
 """
 

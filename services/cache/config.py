@@ -7,30 +7,32 @@ from msgspec import Meta
 from cluster.service.config import ReplicatedConfig, ReplicationSection
 from cluster.telemetry.config import AdminSection
 from net.http.address import split_address
+from services.cache.settings import parse_parameters
+from services.cache.spec import SPEC
 
 
 class CacheSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The `[cache]` configuration section."""
 
-    listen: str = "127.0.0.1:6379"
+    listen: str = SPEC.default_address("client")
     """host:port on which the node listens for Redis clients."""
     advertise: str = ""
     """host:port that remote clients use to reach `listen`. Empty means the same as `listen`."""
-    relay_listen: str = "127.0.0.1:6383"
+    relay_listen: str = SPEC.default_address("relay")
     """host:port on which the primary accepts client connections proxied by other members. They connect to the host in
     its `members` entry. Use the same port on every member.
     """
-    sentinel_listen: str = "127.0.0.1:26379"
+    sentinel_listen: str = SPEC.default_address("sentinel")
     """host:port for Redis Sentinel clients. It is advertised with the host of `advertise`."""
     master_name: Annotated[str, Meta(min_length=1)] = "mymaster"
     """The master name that Sentinel clients request."""
-    cluster_listen: str = "127.0.0.1:16379"
+    cluster_listen: str = SPEC.default_address("cluster")
     """host:port for Redis Cluster clients. It is advertised with the host of `advertise`."""
     lend_at: Annotated[int, Meta(ge=0)] = 5000
     """Commands per second on `cluster_listen` at which the primary delegates slots to the other nodes, which then serve
     them in parallel. 0 disables delegation. Ignored if `isolated` is "merge".
     """
-    acknowledge: Literal["one", "two", "two-synced"] = "two"
+    acknowledge: Literal["one", "two", "two-synced"] = "two-synced"
     """When a write is acknowledged: once the executing node has it (`one`), two nodes have it (`two`), or two nodes
     have synced it to disk (`two-synced`). With `two`, losing one node or all processes loses no writes, but a power
     failure on two nodes can lose up to one second. With `one`, so can the loss of one node.
@@ -52,31 +54,24 @@ class CacheSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, 
     """The number of databases available to SELECT; must match on all members. Lowering it keeps the keys of the other
     databases: INFO lists them, and clients can select them again after it is raised.
     """
-    members: tuple[str, ...] = ("cache-1=127.0.0.1:6380",)
+    parameters: tuple[str, ...] = ()
+    """The initial values of CONFIG SET's parameters, such as `notify-keyspace-events=Ex`; must match on all members."""
+    members: tuple[str, ...] = SPEC.default_members
 
     def __post_init__(self) -> None:
         super().__post_init__()
         for address in (self.listen, self.sentinel_listen, self.cluster_listen):
             split_address(address)
-
-    def advertised_address(self, listen: str) -> str:
-        return f"{(self.advertise or self.listen).rpartition(':')[0]}:{listen.rpartition(':')[2]}"
+        parse_parameters(self.parameters)
 
 
 class CacheConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The configuration of a cache process."""
+
+    spec = SPEC
 
     node: Annotated[str, Meta(min_length=1)] = "cache-1"
     """This member's name, which must appear in [cache] members."""
     data_dir: Annotated[str, Meta(min_length=1)] = "data/cache-1"
     admin: AdminSection = AdminSection("127.0.0.1:6381")
     cache: CacheSection = CacheSection()
-
-    @property
-    def endpoints(self) -> dict[str, str]:
-        section = self.cache
-        return {
-            "redis": f"redis://{section.advertise or section.listen}",
-            "sentinel": section.advertised_address(section.sentinel_listen),
-            "cluster": section.advertised_address(section.cluster_listen),
-        }

@@ -10,25 +10,27 @@ from cluster.service.quorum import QuorumDetector
 from cluster.service.replicated import ReplicatedService
 from cluster.telemetry import Check
 from runtime.clock_offset import Stage
+from runtime.platform import is_fsync_disabled
 from runtime.tasks import TaskScope
-from services.cache.cluster_port import ClusterPort
 from services.cache.config import CacheConfig
 from services.cache.isolation.offline_log import OfflineLog
 from services.cache.keyspace.slots import SHARDS
-from services.cache.links import RaftReplicationLinks
 from services.cache.metrics import CacheMetrics
 from services.cache.node import Node
-from services.cache.port import CachePort
 from services.cache.replication.coordinator import Coordinator
 from services.cache.replication.journal import BUSY_S_MAX, LOG_BYTES_MAX
 from services.cache.replication.roles import Event
 from services.cache.replication.snapshot import CacheStateMachine
 from services.cache.replication.state import CacheState
-from services.cache.requests.faults import RedisFaultSupport
+from services.cache.requests.faults import RedisFaultSupport, list_connections
 from services.cache.requests.protocol import PROTOCOL, RedisProtocol
-from services.cache.sentinel import Sentinel
-from services.cache.shared_port import SharedPort
-from services.cache.topology import Topology
+from services.cache.server.cluster_port import ClusterPort
+from services.cache.server.links import RaftReplicationLinks
+from services.cache.server.port import CachePort
+from services.cache.server.sentinel import Sentinel
+from services.cache.server.shared_port import SharedPort
+from services.cache.server.topology import Topology
+from services.cache.settings import parse_parameters
 
 GROUP = 1
 
@@ -63,10 +65,20 @@ class CacheService(ReplicatedService[CacheConfig]):
         self._node.settings.set_initial("requirepass", config.cache.password.encode())
         # The node sends nothing until a script yields, so yield before the others start an election.
         self._node.settings.set_initial("busy-reply-threshold", config.cache.election_ms // 2)
+        for name, value in parse_parameters(config.cache.parameters).items():
+            self._node.settings.set_initial(name, value)
+        self._node.settings.set_initial("appendfsync", self._fsync_policy())
         self._node.settings.reset()
+
+    def _fsync_policy(self) -> bytes:
+        """Returns the value of Redis's `appendfsync` that describes when this node syncs its log."""
+        if is_fsync_disabled():
+            return b"no"
+        return b"everysec" if self.counts_unsynced else b"always"
 
     async def open(self) -> None:
         await super().open()
+        self.full_disks.on_change = self._node.set_full_disk_reason
         section = self.config.cache
         process = self.process
         merges = section.isolated == "merge"
@@ -92,7 +104,7 @@ class CacheService(ReplicatedService[CacheConfig]):
             self,
             offline_log,
             process.runtime,
-            section,
+            self.config,
             take_snapshot=partial(self.host.raft.snapshots.take_snapshot, replica.group),
             relay_address=f"{host}:{relay_port}",
         )
@@ -107,6 +119,8 @@ class CacheService(ReplicatedService[CacheConfig]):
         process.ports.append(self._cluster_port)
         self._sentinel = sentinel = Sentinel(self._node, topology, section.master_name)
         process.ports.append(CachePort(process.net, section.sentinel_listen, sentinel))
+        for node in (self._node, sentinel):
+            process.pipeline.connection_listers.append(partial(list_connections, node.sessions))
         if process.users is not None:
             from services.cache.users.shared import SharedUsers  # Only a cluster with users loads this module.
 

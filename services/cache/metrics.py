@@ -7,7 +7,7 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from prometheus_client.registry import Collector
 
 from services.cache.commands.info import SECTIONS
-from services.cache.session import NodeBase
+from services.cache.dispatch.session import NodeBase
 
 GAUGES = {
     "blocked_clients": "blocked_clients",

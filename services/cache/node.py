@@ -11,17 +11,17 @@ from collections.abc import Callable, Mapping, Sequence
 import services.cache.commands.all_commands  # noqa: F401
 from runtime import Clock, Randomness
 from runtime.timers import aligned_delay_s
-from services.cache import cluster_mode
-from services.cache.blocking import BlockedCommands
 from services.cache.commands.table import SIMPLE_COMMANDS, Argv, BlockOnKeys, Command, lookup_command
-from services.cache.fast_path import FAST_PATHS, FastPathHandler
+from services.cache.dispatch import cluster_mode
+from services.cache.dispatch.blocking import BlockedCommands
+from services.cache.dispatch.fast_path import FAST_PATHS, FastPathHandler
+from services.cache.dispatch.session import NodeBase, Session, WaitingCommand
+from services.cache.dispatch.slow_path import SlowPath, redact_secrets
+from services.cache.dispatch.statistics import CommandStats
 from services.cache.keyspace.database import Database, DbKey, Effect, KeyspaceListener
 from services.cache.keyspace.memory import MemoryLimiter
-from services.cache.reply import CommandError, EncodedReply, MultiReply, OutOfMemory, Reply
+from services.cache.protocol.reply import CommandError, EncodedReply, MultiReply, OutOfMemory, Reply
 from services.cache.requests.protocol import RedisProtocol
-from services.cache.session import NodeBase, Session, WaitingCommand
-from services.cache.slow_path import SlowPath, redact_secrets
-from services.cache.statistics import CommandStats
 
 TIME_ALL_BELOW_US = 1000
 """The slow log or latency threshold, in microseconds, below which the node times every command."""
@@ -119,6 +119,11 @@ class Node(NodeBase):
 
     # ---- running
 
+    def set_full_disk_reason(self, reason: str) -> None:
+        """Rejects the commands that can store more data, or accepts them again if `reason` is empty."""
+        self.full_disk_error = f"MISCONF {reason}" if reason else ""
+        self.refresh_fast_path()
+
     def refresh_fast_path(self) -> None:
         listeners: list[KeyspaceListener] = [self.tracker.on_key_changed] if self.tracker.clients else []
         events = self.settings.get_text("notify-keyspace-events").decode()
@@ -140,6 +145,7 @@ class Node(NodeBase):
         if latency_monitor_us:
             self._slow_us = min(self._slow_us, latency_monitor_us)
         needs_slow_path = self.guard.is_forced or self._slow_us < TIME_ALL_BELOW_US or "m" in events
+        needs_slow_path = needs_slow_path or bool(self.full_disk_error)
         self.direct_commands = (
             {} if needs_slow_path or self.keyspace.served_shards is not None else self._direct_commands
         )
@@ -159,8 +165,8 @@ class Node(NodeBase):
         direct_command = self.direct_commands.get(argv[0])
         if direct_command is None:
             return self.guard.run(session, argv)
-        if not session.is_plain:
-            user = session.restricted_user
+        if not session.modes.is_plain:
+            user = session.modes.restricted_user
             if user is None:
                 return self.guard.run(session, argv)
             check_keys = user.key_checks.get(argv[0])

@@ -6,13 +6,13 @@ marked `is_inert`, and the README gives the reason for each. Any other name is r
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
-from services.cache.arguments import INTEGER_MAX, parse_integer
-from services.cache.reply import CommandError
+from services.cache.protocol.arguments import INTEGER_MAX, parse_integer
+from services.cache.protocol.reply import CommandError
 
 EVENT_KINDS = "g$lshzxetd"
 """The `notify-keyspace-events` flags that the alias `A` stands for, in the order of CONFIG GET."""
@@ -33,7 +33,9 @@ class Setting:
     refusal: str = ""
     """The error for an attempt to change the parameter; empty if it is mutable."""
     is_inert: bool = False
-    """Whether the parameter is stored and reported, but has no effect."""
+    """Whether CONFIG SET accepts the parameter, but it has no effect."""
+    is_stored: bool = True
+    """Whether CONFIG GET reports the value of CONFIG SET. Otherwise it keeps reporting the node's actual behavior."""
     usual: Callable[[bytes], bytes] | None = None
     """A function that validates and normalizes a new value, or raises CommandError with the reason."""
     is_cumulative: bool = False
@@ -141,7 +143,7 @@ SETTINGS: Mapping[str, Setting] = {
     "activedefrag": _INERT_NO,
     "active-expire-effort": Setting(1, 1, 10, is_inert=True),
     "aof-use-rdb-preamble": _INERT_YES,
-    "appendfsync": Setting(b"everysec", choices=(b"always", b"everysec", b"no"), is_inert=True),
+    "appendfsync": Setting(b"everysec", choices=(b"always", b"everysec", b"no"), is_inert=True, is_stored=False),
     "appendonly": Setting(b"no", choices=(b"no",)),
     "bind": Setting(b"", refusal=_LISTENING),
     "busy-reply-threshold": Setting(5000),
@@ -217,6 +219,25 @@ ALIASES: Mapping[str, str] = {
 }
 
 
+def parse_parameters(entries: Iterable[str]) -> dict[str, int | bytes]:
+    """Parses the `NAME=VALUE` entries of the setting `cache.parameters`. Raises ValueError."""
+    values = {}
+    for entry in entries:
+        name, _, text = entry.partition("=")
+        setting = SETTINGS.get(name)
+        if name == "requirepass":
+            raise ValueError("parameters: set cache.password instead of requirepass")
+        if setting is None or setting.refusal:
+            raise ValueError(f"parameters: {name!r} is not a parameter that CONFIG SET can change")
+        if setting.is_cumulative:
+            text = f"{Settings().get_text(name).decode()} {text}"
+        try:
+            values[name] = setting.parse(text.encode())
+        except CommandError as reason:
+            raise ValueError(f"parameters: {name}: {reason}") from None
+    return values
+
+
 class Settings:
     """The current values of all cache configuration parameters."""
 
@@ -263,7 +284,9 @@ class Settings:
                         raise CommandError(setting.refusal)
                     continue
                 full_text = self.get_text(name) + b" " + text if setting.is_cumulative else text
-                values[canonical_name] = setting.parse(full_text)
+                value = setting.parse(full_text)
+                if setting.is_stored:
+                    values[canonical_name] = value
             except CommandError as reason:
                 raise CommandError(
                     f"ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"

@@ -9,18 +9,19 @@ from cluster.placement.config import PlacementSection
 from cluster.service.config import ReplicatedConfig
 from cluster.telemetry.config import AdminSection
 from net.http.address import split_address
+from services.documents.spec import SPEC
 
 
 class DocumentsSection(PlacementSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The [documents] section."""
 
-    listen: str = "127.0.0.1:7640"
+    listen: str = SPEC.default_address("client")
     """host:port of the administration API, which is served over gRPC and as JSON."""
     advertise: str = ""
     """host:port that remote clients use to reach `listen`. Defaults to `listen` if empty."""
-    dynamodb_listen: str = "127.0.0.1:8000"
+    dynamodb_listen: str = SPEC.default_address("dynamodb")
     """host:port of the DynamoDB and DynamoDB Streams APIs."""
-    members: tuple[str, ...] = ("documents-1=127.0.0.1:7641",)
+    members: tuple[str, ...] = SPEC.default_members
     """All members, including this node, as name=host:port of their peer ports. The list must be the same on every
     member: different lists at the first start create incompatible clusters.
     """
@@ -46,15 +47,10 @@ class DocumentsSection(PlacementSection, frozen=True, forbid_unknown_fields=True
 class DocumentsConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The configuration of a documents process."""
 
+    spec = SPEC
+
     node: Annotated[str, Meta(min_length=1)] = "documents-1"
     data_dir: Annotated[str, Meta(min_length=1)] = "data/documents-1"
     admin: AdminSection = AdminSection("127.0.0.1:7642")
     aws: AwsSection = AwsSection()
     documents: DocumentsSection = DocumentsSection()
-
-    @property
-    def endpoints(self) -> dict[str, str]:
-        address = self.documents.advertise or self.documents.listen
-        host = address.rpartition(":")[0]
-        port = self.documents.dynamodb_listen.rpartition(":")[2]
-        return {"documents": address, "dynamodb": f"{self.http_scheme}{host}:{port}"}

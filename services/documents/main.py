@@ -6,6 +6,7 @@ from typing import Any
 
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.endpoint import AwsEndpoint
+from cluster.aws.regions import SEPARATE_REGIONS, Regions
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.documents.v1 import documents_pb2
 from cluster.pb.orrery.documents.v1.backups_pb2_grpc import add_BackupsServicer_to_server
@@ -13,7 +14,6 @@ from cluster.pb.orrery.documents.v1.documents_pb2_grpc import add_DocumentsServi
 from cluster.replica.split_policy import SplitPolicy
 from cluster.replica.state import LocalReplicatedState
 from cluster.service import Process
-from cluster.service.features import Features
 from cluster.service.placed import PlacedService
 from net.http import Request, Response
 from net.rpc.factories import RpcOptions
@@ -33,17 +33,10 @@ from services.documents.execution.transactions import Coordinator
 from services.documents.metrics import DocumentMetrics, ShardCollector, register_request_metrics
 from services.documents.model import operations
 from services.documents.permissions import PERMISSIONS
-from services.documents.state.catalog import (
-    CATALOG_GROUP,
-    STORED_SETTINGS,
-    STREAM_ORIGINS,
-    UNIQUE_SEQUENCE_NUMBERS,
-    Catalog,
-)
+from services.documents.state.catalog import CATALOG_GROUP, Catalog
 from services.documents.state.shard import ItemShard
 
 ADMIN_MESSAGE_BYTES_MAX = 4 << 20
-FEATURES = Features("orrery.documents.v1.Features", "List", (STORED_SETTINGS, STREAM_ORIGINS, UNIQUE_SEQUENCE_NUMBERS))
 FIRST_SHARD_GROUP = 2
 INITIAL_BOUNDARIES = (b"\x55", b"\xaa")
 """The routing keys that separate the three initial shards. They are part of the stored format."""
@@ -53,6 +46,8 @@ class DocumentsService(PlacedService[DocumentsConfig]):
     """The document store, which serves DynamoDB's API."""
 
     name = "documents"
+    features = (SEPARATE_REGIONS,)
+    established_features = ("stored-settings", "stream-origins", "unique-sequence-numbers")
     permissions = PERMISSIONS
 
     def __init__(self, process: Process, config: DocumentsConfig) -> None:
@@ -78,8 +73,6 @@ class DocumentsService(PlacedService[DocumentsConfig]):
         shards = await self.replicate_ranges(
             FIRST_SHARD_GROUP, "items", ItemShard, boundaries=INITIAL_BOUNDARIES, policy=policy
         )
-        FEATURES.register_rpc(self.internal_port.server)
-        gate = self.create_feature_gate(FEATURES)
         self.store = Store(
             catalog,
             shards,
@@ -88,8 +81,8 @@ class DocumentsService(PlacedService[DocumentsConfig]):
             process.runtime.random,
             DocumentMetrics(process.metrics),
             lambda: self.full_disks.reject_reason,
-            gate.is_supported,
             self.full_disks.deletion_reject_reason,
+            Regions(self.config.aws.shared_regions, self.feature_gate.is_supported),
         )
         process.metrics.register(ShardCollector(shards))
         add_DocumentsServicer_to_server(AdminApi(self.store, self.identity, self._read_range), self._admin_port.server)

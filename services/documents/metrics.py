@@ -7,10 +7,8 @@ from prometheus_client import CollectorRegistry, Counter
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from cluster.pipeline import OK, ClientProtocol, Result
-from cluster.pipeline.core import UNKNOWN
-from cluster.pipeline.metrics import BUCKETS_S, MetricAlias, code_label, operation_label
-from cluster.telemetry.series import Distribution
+from cluster.pipeline import ClientProtocol
+from cluster.pipeline.metrics import MetricAlias, code_label
 from services.documents.state.queries import ReadProgress
 
 if TYPE_CHECKING:
@@ -18,22 +16,10 @@ if TYPE_CHECKING:
     from services.documents.state.shard import ItemShard
 
 PREFIX = "orrery_documents_"
-DURATION_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 2.5, 10.0)
 
 
 def register_request_metrics(registry: CollectorRegistry, protocol: ClientProtocol) -> None:
-    """Registers the durations and errors of DynamoDB requests. Each operation has a series from the start."""
-    for operation in protocol.operations:
-        operation.durations.setdefault(Result(OK, 200), Distribution(BUCKETS_S))
-    durations = MetricAlias(
-        protocol,
-        PREFIX + "request_duration_seconds",
-        "Duration of DynamoDB requests, by operation.",
-        {"operation": operation_label},
-        DURATION_BUCKETS_S,
-        includes=lambda operation, result: bool(result.status) and operation.name != UNKNOWN,
-        created_s=protocol.pipeline.clock.wall_s(),
-    )
+    """Registers the errors of DynamoDB requests."""
     errors = MetricAlias(
         protocol,
         PREFIX + "request_errors",
@@ -42,7 +28,6 @@ def register_request_metrics(registry: CollectorRegistry, protocol: ClientProtoc
         includes=lambda _, result: result.status >= 400 and bool(result.code),
         created_s=protocol.pipeline.clock.wall_s(),
     )
-    registry.register(durations)
     registry.register(errors)
 
 

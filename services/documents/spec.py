@@ -4,10 +4,14 @@ from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, PortSpec, Service
 
 SPEC = ServiceSpec(
     name="documents",
+    aliases=("dynamodb",),
     protocols="DynamoDB",
+    traits={"dynamodb": ("sdk-only",)},
     service="services.documents.main:DocumentsService",
     config="services.documents.config:DocumentsConfig",
     aws_apis={"dynamodb": "dynamodb"},
+    aws_api_aliases={"dynamodbstreams": "dynamodb"},
+    aws_sdk_ids=("DYNAMODB", "DYNAMODB_STREAMS"),
     processes=3,
     first_port=640,
     further_ports=(270, 280, 290, 300),

@@ -4,11 +4,9 @@ from collections.abc import Mapping
 
 import msgspec
 
-from net.http import Request, Response
+from net.http import Request, Response, json_response
 from services.gateway.proxy.server import Proxy
 from services.gateway.reloading import RouteReloader
-
-_JSON = "application/json"
 
 
 class AdminPages:
@@ -31,7 +29,7 @@ class AdminPages:
         ]
         reloader = self._reloader
         rejected = [each._asdict() for each in reloader.rejected_tags]
-        return _json_response(
+        return json_response(
             {
                 "file": reloader.file,
                 "fault": reloader.fault,
@@ -46,7 +44,7 @@ class AdminPages:
         return Response(200, self._reloader.in_use.encode(), "application/toml")
 
     async def upstreams(self, request: Request) -> Response:
-        return _json_response(
+        return json_response(
             {
                 name: {
                     **_non_default_options(upstream.spec),
@@ -67,7 +65,3 @@ def _non_default_options(options: msgspec.Struct) -> Mapping[str, object]:
     defaults = {each.name: each.default for each in msgspec.structs.fields(kind)}
     changed = {name: value for name, value in msgspec.structs.asdict(options).items() if value != defaults[name]}
     return {name: value for name, value in changed.items() if value not in ({}, ())}
-
-
-def _json_response(document: object) -> Response:
-    return Response(200, msgspec.json.encode(document), _JSON)

@@ -12,12 +12,13 @@ from cluster.telemetry.config import AdminSection
 from net.http.address import split_address
 from net.http.message import HttpLimits
 from runtime.loopback import is_loopback
+from services.gateway.spec import SPEC
 
 
 class GatewaySection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The `[gateway]` section of the configuration file."""
 
-    listen: str = "127.0.0.1:8080"
+    listen: str = SPEC.default_address("client")
     """host:port on which the gateway accepts clients."""
     shares_port: bool = False
     """Allows other processes on this machine that also set this to listen on the same address."""
@@ -110,6 +111,8 @@ class GatewaySection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class GatewayConfig(ServiceConfig, frozen=True, forbid_unknown_fields=True):
     """The configuration of a gateway process."""
 
+    spec = SPEC
+
     node: Annotated[str, Meta(min_length=1)] = "gateway-1"
     admin: AdminSection = AdminSection("127.0.0.1:8082")
     gateway: GatewaySection = GatewaySection()
@@ -126,7 +129,3 @@ class GatewayConfig(ServiceConfig, frozen=True, forbid_unknown_fields=True):
         is_for_this_machine = is_loopback(host) and not self.gateway.trusted_proxies
         has_registry = bool(self.discovery.registry or self.membership.listen)
         return has_registry and (is_for_this_machine or self.tls.client_certificates == "required")
-
-    @property
-    def endpoints(self) -> dict[str, str]:
-        return {"gateway": f"{self.http_scheme}{self.gateway.advertise or self.gateway.listen}"}

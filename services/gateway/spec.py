@@ -23,6 +23,7 @@ SPEC = ServiceSpec(
         "gateway.sites_dir",
         "gateway.private_paths",
     ),
+    proxies_http=True,
     console="gateway.console",
     standard_ports=(StandardPort("gateway", "gateway"),),
     environment=(EnvironmentVariable("ORRERY_GATEWAY_URL", "gateway", takes_all=False),),

@@ -8,14 +8,13 @@ from cluster.service.config import ReplicatedConfig, ReplicationSection
 from cluster.telemetry.config import AdminSection
 from runtime.config import Retired
 from services.kv.retention import Retention, RetentionMode, parse_retention
-
-RETENTION = "1h"
+from services.kv.spec import SPEC
 
 
 class KvSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The `[kv]` configuration section, which sets up the key-value service."""
 
-    listen: str = "127.0.0.1:2379"
+    listen: str = SPEC.default_address("client")
     """host:port on which the etcd API is served."""
     advertise: str = ""
     """host:port at which remote clients reach `listen`, as shown in member lists. Defaults to `listen`. A wrong value
@@ -44,8 +43,7 @@ class KvSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_
     """The unit of auto_compaction_retention (etcd: --auto-compaction-mode)."""
     auto_compaction_retention: str = ""
     """Minimum history to retain (etcd: --auto-compaction-retention). periodic: hours, or a duration such as 90m;
-    revision: a number of revisions. 0 disables auto-compaction, so memory and disk fill until a client compacts. Empty
-    means one hour, or no auto-compaction in a cluster whose data predates this feature.
+    revision: a number of revisions. Empty or 0 keeps all history until a client compacts it, as in etcd.
     """
 
     quota_backend_bytes: Annotated[int, Meta(ge=0)] = 0
@@ -68,7 +66,7 @@ class KvSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_
     read and write all data that its visitor's browser can reach.
     """
 
-    members: tuple[str, ...] = ("kv-1=127.0.0.1:2380",)
+    members: tuple[str, ...] = SPEC.default_members
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -87,21 +85,19 @@ class KvSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_
     @property
     def retention(self) -> Retention | None:
         """The auto-compaction policy, or None if it is disabled. Raises ValueError."""
-        return parse_retention(self.auto_compaction_mode, self.auto_compaction_retention or RETENTION)
+        return parse_retention(self.auto_compaction_mode, self.auto_compaction_retention or "0")
 
 
 class KvConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The configuration of a kv process."""
+
+    spec = SPEC
 
     node: Annotated[str, Meta(min_length=1)] = "kv-1"
     """This member's name; one of those in [kv] members."""
     data_dir: Annotated[str, Meta(min_length=1)] = "data/kv-1"
     admin: AdminSection = AdminSection("127.0.0.1:2381")
     kv: KvSection = KvSection()
-
-    @property
-    def endpoints(self) -> dict[str, str]:
-        return {"etcd": f"{self.http_scheme}{self.kv.advertise or self.kv.listen}"}
 
     @property
     def answer_budget_bytes(self) -> int:

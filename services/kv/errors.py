@@ -77,9 +77,6 @@ NOT_A_LEARNER = EtcdError(StatusCode.FAILED_PRECONDITION, "etcdserver: can only 
 LEARNER_NOT_READY = EtcdError(
     StatusCode.FAILED_PRECONDITION, "etcdserver: can only promote a learner member which is in sync with leader"
 )
-OLD_MEMBERS = EtcdError(
-    StatusCode.FAILED_PRECONDITION, "etcdserver: a member runs an earlier release, which cannot follow a change"
-)
 AUTH_NOT_ENABLED = EtcdError(StatusCode.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
 AUTH_NOT_SUPPORTED = EtcdError(
     StatusCode.UNIMPLEMENTED,

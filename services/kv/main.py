@@ -119,6 +119,7 @@ class KvService(ReplicatedService[KvConfig]):
         replicas = host.replicas
         calls.full_members = self.full_disks.members
         calls.disk_full_reason = lambda: self.full_disks.reject_reason
+        system.calls.free_space_condition_failure = calls.disk_full_reason
         calls.reachable_members = self.retention_clock.responsive_members
 
         def participants() -> set[int]:
@@ -136,7 +137,7 @@ class KvService(ReplicatedService[KvConfig]):
         self._groups = node, system
         process.clock_offset.on_advance(Stage.EXPIRY, partial(self._shorten_leases, node, system))
         group_tasks = (*node.background_tasks(), *system.background_tasks())
-        compact_user_group = partial(self._auto_compact, node, system, is_first_start)
+        compact_user_group = partial(self._auto_compact, node, system)
         compact_system_group = partial(system.auto_compact, PeriodicRetention(SYSTEM_HISTORY_S))
         self._tasks = (
             *((task.__name__, task) for task in group_tasks),
@@ -161,19 +162,12 @@ class KvService(ReplicatedService[KvConfig]):
         await users.lessor.skip_time(step_s, lambda _: True)
         await system.lessor.skip_time(step_s, partial(is_application_heartbeat, own_nodes=own_nodes))
 
-    async def _auto_compact(self, users: UserKeysRaftGroup, system: SystemGroup, is_first_start: bool) -> None:
-        """Waits until the registry's records have left the user group, and then auto-compacts it if that is enabled.
-
-        `is_first_start` means that this member's log did not have the group at startup.
-        """
-        kv = self.config.kv
-        raft = self.host.raft.groups[users.group_id].core
-        # A member that lost its disk also starts without the group, so check that its log is the first.
-        compacts_by_default = await migrate_registry(
-            users, system, lambda: is_first_start and raft.recovery_state.complete
-        )
-        if kv.retention is not None and (compacts_by_default or kv.auto_compaction_retention):
-            await users.auto_compact(kv.retention)
+    async def _auto_compact(self, users: UserKeysRaftGroup, system: SystemGroup) -> None:
+        """Waits until the registry's records have left the user group, and then auto-compacts it if that is enabled."""
+        await migrate_registry(users, system)
+        retention = self.config.kv.retention
+        if retention is not None:
+            await users.auto_compact(retention)
 
     async def _migrate_to_lsm_when_large(self, machine: KvStateMachine, replica: Replica[Result]) -> None:
         """Moves the key-value data from the in-memory engine to the LSM engine when it outgrows memory."""

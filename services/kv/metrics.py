@@ -154,7 +154,6 @@ def register_recovery_metrics(
             lambda: stage() is RecoveryStage.RECOVERING,
         ),
         Sample(GAUGE, "quarantined_logs", "Number of corrupt logs in quarantine.", quarantined),
-        Sample(GAUGE, "condemned_logs", "Deprecated alias of orrery_raft_quarantined_logs.", quarantined),
     )
 
 

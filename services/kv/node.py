@@ -206,6 +206,7 @@ class UserKeysRaftGroup(KvGroup):
     async def publish_attributes(self) -> None:
         """Publishes this member's name and client URLs, unless the member table already has them."""
         member = self.identity.member
+        # Release 0.6 rejects membership changes unless each member has `knows_changes`.
         wanted = MemberAttributes(id=member.id, name=member.name, client_urls=self.client_urls, knows_changes=True)
         wanted.checks_writable_keys = self.calls.key_access is not None
         # The local table may be stale until this member has caught up.

@@ -3,19 +3,16 @@
 This happens once per cluster, when no registry process still reads them from the user keyspace; kv is upgraded before
 the registry, possibly long before. Until then the system group rejects requests, because newer registry processes would
 find it empty and report that. A marker record in the system group records completion, so that keys that users later
-write under this prefix are never migrated. The marker also records permanently whether the cluster auto-compacts by
-default: clusters whose history predates auto-compaction keep it.
+write under this prefix are never migrated.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from cluster.replica.interface import ReplicaError
 from services.kv import commands
-from services.kv.mvcc.store import FIRST_REVISION
 from services.kv.node import RETRY_S, KvGroup
 
 FIRST = b"/orrery/registry/"
@@ -23,37 +20,30 @@ END = b"/orrery/registry0"
 REGISTRY_PROCESS_RANGE = b"/orrery/registry/v1/processes/", b"/orrery/registry/v1/processes0"
 """The key range in which each live registry process has a record, attached to its lease."""
 DONE = b"/orrery/moved"
-AUTO_COMPACTION_MARKER = b"forgets"
-"""The value of the migration marker key (DONE) that indicates that the cluster auto-compacts by default."""
+"""The marker of the completed migration. Its value is ignored."""
 
 _log = logging.getLogger(__name__)
 
 
-async def migrate_registry(users: KvGroup, system: KvGroup, is_new: Callable[[], bool]) -> bool:
-    """Waits until the registry's records have moved from the user Raft group to the system group.
-
-    Returns whether the cluster auto-compacts. Once this member has caught up, `is_new` returns whether the user group
-    was created during its lifetime.
-    """
+async def migrate_registry(users: KvGroup, system: KvGroup) -> None:
+    """Waits until the registry's records have moved from the user Raft group to the system group."""
     await users.catch_up()
     await system.catch_up()
-    while (done := system.machine.store.live_record(DONE)) is None:
+    while system.machine.store.live_record(DONE) is None:
         if system.replica.leadership.is_self and not users.machine.store.live.count(*REGISTRY_PROCESS_RANGE):
             try:
-                await _migrate_records(users, system, is_new())
+                await _migrate_records(users, system)
             except ReplicaError as error:
                 # The next attempt skips records that were already moved.
                 _log.warning("failed to migrate the registry's records; retrying", extra={"reason": str(error)})
         if system.machine.store.live_record(DONE) is None:
             await asyncio.sleep(RETRY_S)
     system.calls.refusal = None
-    return KeyValue.FromString(done).value == AUTO_COMPACTION_MARKER
 
 
-async def _migrate_records(users: KvGroup, system: KvGroup, is_new: bool) -> None:
+async def _migrate_records(users: KvGroup, system: KvGroup) -> None:
     """Moves the registry's records and leases from the user group to the system group. Raises ReplicaError."""
     store = users.machine.store
-    value = AUTO_COMPACTION_MARKER if is_new or store.revision == FIRST_REVISION else b""
     records = [store.live_record(key) for key, _ in store.live.items(FIRST, END)]
     pairs = [KeyValue.FromString(record) for record in records if record is not None]
     if pairs:
@@ -64,7 +54,7 @@ async def _migrate_records(users: KvGroup, system: KvGroup, is_new: bool) -> Non
         await asyncio.gather(*(system.propose(commands.TXN, _put_if_new(pair)) for pair in pairs))
         await users.propose(commands.DELETE_RANGE, pb.DeleteRangeRequest(key=FIRST, range_end=END))
         _log.info("migrated the registry's records out of the user keyspace", extra={"records": len(pairs)})
-    await system.propose(commands.TXN, _put_if_new(KeyValue(key=DONE, value=value)))
+    await system.propose(commands.TXN, _put_if_new(KeyValue(key=DONE)))
 
 
 def _put_if_new(pair: KeyValue) -> pb.TxnRequest:

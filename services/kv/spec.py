@@ -4,6 +4,7 @@ from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec, StandardPor
 
 SPEC = ServiceSpec(
     name="kv",
+    aliases=("etcd",),
     protocols="etcd",
     service="services.kv.main:KvService",
     config="services.kv.config:KvConfig",
@@ -16,7 +17,7 @@ SPEC = ServiceSpec(
     standard_ports=(StandardPort("etcd", "etcd", 2379),),
     environment=(
         EnvironmentVariable("ETCDCTL_API", value="3"),
-        EnvironmentVariable("ETCDCTL_ENDPOINTS", "etcd"),
+        EnvironmentVariable("ETCDCTL_ENDPOINTS", "etcd", related=("ETCDCTL_*",)),
         EnvironmentVariable("ETCDCTL_CACERT", file="ca"),
         EnvironmentVariable("ETCDCTL_CERT", file="certificate"),
         EnvironmentVariable("ETCDCTL_KEY", file="key"),

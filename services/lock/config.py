@@ -10,12 +10,13 @@ from cluster.service.config import ServiceConfig
 from cluster.telemetry.config import AdminSection
 from net.http.address import split_address
 from services.lock.limits import QUEUE_MAX
+from services.lock.spec import SPEC
 
 
 class LockSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The [lock] section."""
 
-    listen: str = "127.0.0.1:2389"
+    listen: str = SPEC.default_address("client")
     """host:port on which to listen for clients."""
     advertise: str = ""
     """host:port that remote clients use to reach `listen`. Defaults to `listen` if empty."""
@@ -46,11 +47,9 @@ class LockSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class LockConfig(ServiceConfig, frozen=True, forbid_unknown_fields=True):
     """The configuration of a lock process."""
 
+    spec = SPEC
+
     node: Annotated[str, Meta(min_length=1)] = "lock-1"
     admin: AdminSection = AdminSection("127.0.0.1:2391")
     lock: LockSection = LockSection()
     discovery: DiscoverySection = DiscoverySection()
-
-    @property
-    def endpoints(self) -> dict[str, str]:
-        return {"lock": self.lock.advertise or self.lock.listen}

@@ -8,25 +8,26 @@ from msgspec import Meta
 from cluster.aws.config import AwsSection
 from cluster.service.config import ReplicatedConfig, ReplicationSection
 from cluster.telemetry.config import AdminSection
-from net.http.address import join_address, split_address
+from net.http.address import split_address
 from net.security.egress_filter import NETWORKS_DENIED
 from services.notifications.mail.config import MailSection
+from services.notifications.spec import SPEC
 
 
 class NotificationsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The [notifications] section."""
 
-    listen: str = "127.0.0.1:7880"
+    listen: str = SPEC.default_address("client")
     """host:port on which to listen for gRPC and JSON clients."""
     advertise: str = ""
     """host:port that remote clients use to reach `listen`. Defaults to `listen` if empty."""
-    sns_listen: str = "127.0.0.1:7884"
+    sns_listen: str = SPEC.default_address("sns")
     """host:port on which to listen for clients of SNS and SES."""
-    smtp_listen: str = "127.0.0.1:1025"
+    smtp_listen: str = SPEC.default_address("smtp")
     """host:port on which to listen for SMTP clients."""
-    mail_listen: str = "127.0.0.1:8025"
+    mail_listen: str = SPEC.default_address("mail")
     """host:port on which to listen for clients of the Mailpit API."""
-    members: tuple[str, ...] = ("notifications-1=127.0.0.1:7881",)
+    members: tuple[str, ...] = SPEC.default_members
     """All members, including this node, as name=host:port of their peer ports. The list must be the same on every
     member: different lists at the first start create incompatible clusters.
     """
@@ -37,6 +38,9 @@ class NotificationsSection(ReplicationSection, frozen=True, forbid_unknown_field
     services."""
     public_url: str = ""
     """The address of SNS in the links of delivered messages. If empty, the one at which a subscription was created."""
+    hold_http: bool = False
+    """Whether deliveries to HTTP subscriptions wait. `orrery restore` sets it, because the original cluster may
+    still be running."""
     target_ca_file: str = ""
     """The CA certificates that verify HTTPS subscriptions. Defaults to the system's certificates if empty."""
 
@@ -51,20 +55,11 @@ class NotificationsSection(ReplicationSection, frozen=True, forbid_unknown_field
 class NotificationsConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The configuration of a notifications process."""
 
+    spec = SPEC
+
     node: Annotated[str, Meta(min_length=1)] = "notifications-1"
     data_dir: Annotated[str, Meta(min_length=1)] = "data/notifications-1"
     admin: AdminSection = AdminSection("127.0.0.1:7882")
     notifications: NotificationsSection = NotificationsSection()
     mail: MailSection = MailSection()
     aws: AwsSection = AwsSection()
-
-    @property
-    def endpoints(self) -> dict[str, str]:
-        section = self.notifications
-        address = section.advertise or section.listen
-        sns, smtp, mail = (
-            join_address(split_address(address)[0], split_address(listen)[1])
-            for listen in (section.sns_listen, section.smtp_listen, section.mail_listen)
-        )
-        scheme = self.http_scheme
-        return {"notifications": address, "sns": scheme + sns, "smtp": f"smtp://{smtp}", "mail": scheme + mail}

@@ -1,24 +1,23 @@
 """Assembles the notifications process: one Raft group for SNS, one for the inbox, and their APIs."""
 
 from collections.abc import Awaitable
-from ipaddress import ip_network
 
 from prometheus_client import Counter, Gauge
 
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.classifier import find_api, is_localstack_inbox_route
 from cluster.aws.endpoint import BODY_BYTES_MAX, AwsEndpoint
+from cluster.aws.regions import SEPARATE_REGIONS, Regions
 from cluster.delivery import TargetSender
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.notifications.v1 import notifications_pb2
 from cluster.replica.idle_memory import release_when_idle
 from cluster.replica.shards import Shard
 from cluster.service import Process
-from cluster.service.features import Features
 from cluster.service.sharded import ShardedService
 from net.http import HttpLimits, Request, Response
 from net.rpc.factories import RpcOptions
-from runtime.clock_offset import Stage, wait_until
+from runtime.clock_offset import Stage, Unfinished, wait_until
 from runtime.tasks import TaskScope
 from services.notifications.api.admin import NotificationsApi
 from services.notifications.api.sns import REQUEST_BYTES_MAX, SnsApi
@@ -30,7 +29,7 @@ from services.notifications.mail.service import MailService
 from services.notifications.permissions import PERMISSIONS
 from services.notifications.ses.api import SesApi
 from services.notifications.ses.shapes import V2_PREFIX
-from services.notifications.ses.state import SES_RESOURCES, ResourceStore
+from services.notifications.ses.state import ResourceStore
 from services.notifications.sns.dispatcher import Dispatcher
 from services.notifications.sns.state import SnsState
 from services.notifications.sns.store import TopicStore
@@ -39,7 +38,6 @@ from storage.lsm.options import LsmOptions
 SNS_GROUP = 1
 INBOX_GROUP = 2
 """A backup reads the groups in this order, so a message that has left the first is in the second."""
-FEATURES = Features("orrery.notifications.v1.Features", "List", (SES_RESOURCES,))
 AWS_LIMITS = HttpLimits(body_bytes_max=BODY_BYTES_MAX, idle_s_max=300.0)
 ENGINE_OPTIONS = LsmOptions(memtable_bytes_max=4 << 20, block_cache_bytes=8 << 20, row_cache_bytes=1 << 20)
 
@@ -48,6 +46,8 @@ class NotificationsService(ShardedService[NotificationsConfig]):
     """The service that delivers SNS messages and stores mail."""
 
     name = "notifications"
+    features = (SEPARATE_REGIONS,)
+    established_features = ("ses-resources",)
     permissions = PERMISSIONS
 
     def __init__(self, process: Process, config: NotificationsConfig) -> None:
@@ -56,14 +56,8 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         options = RpcOptions(message_bytes_max=REQUEST_BYTES_MAX)
         self._port = process.grpc_port(section.listen, [notifications_pb2.DESCRIPTOR], options=options)
         self.mail = MailService(self, config.mail, section.smtp_listen, section.mail_listen)
-        denied = [*map(ip_network, section.networks_denied)]
-        self._sender = TargetSender(
-            process.runtime,
-            denied,
-            section.brokers,
-            process.cluster_net,
-            section.target_ca_file,
-            is_colocated=process.colocation is not None,
+        self._sender = TargetSender.for_process(
+            process, section.networks_denied, section.brokers, section.target_ca_file
         )
         description = "Attempts to deliver an SNS message to a subscription, by their result."
         self._results = Counter("orrery_sns_deliveries", description, ("result",), registry=process.metrics)
@@ -89,12 +83,12 @@ class NotificationsService(ShardedService[NotificationsConfig]):
             self._are_users_current,
             self.config.http_scheme,
             process.dev.immediate_delivery,
+            Regions(self.config.aws.shared_regions, self.feature_gate.is_supported),
         )
         NotificationsApi(self.store, self._port.server)
         authenticator = AwsAuthenticator(process, self.config.aws)
         self._sns = SnsApi(process.pipeline, authenticator, self.store)
-        FEATURES.register_rpc(self.internal_port.server)
-        resources = ResourceStore(self.mail.inbox, self.create_feature_gate(FEATURES).is_supported)
+        resources = ResourceStore(self.mail.inbox)
         self._ses = SesApi(process.pipeline, authenticator, runtime.random, self.mail.inbox, runtime.clock, resources)
         self._localstack = LocalStackApi(process.pipeline, MessageReader(self.mail.inbox, process.budget))
         endpoint = AwsEndpoint(process, self.config, self.name, self._sns, AWS_LIMITS, handler=self._serve_aws)
@@ -114,10 +108,10 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         spawn_job(scope, "SNS memory release", self._release_idle_memory)
         self.process.clock_offset.on_advance(Stage.FAN_OUT, self._catch_up)
 
-    async def _catch_up(self) -> None:
+    async def _catch_up(self) -> Unfinished:
         await wait_until(lambda: self._dispatcher is not None)
         assert self._dispatcher is not None
-        await self._dispatcher.catch_up()
+        return await self._dispatcher.catch_up()
 
     async def _release_idle_memory(self) -> None:
         await release_when_idle(self.topics, lambda: self.store.shard.state.index, log_bytes_max=IDLE_LOG_BYTES_MAX)
@@ -140,7 +134,10 @@ class NotificationsService(ShardedService[NotificationsConfig]):
     async def _dispatch(self, _: Shard[SnsState]) -> None:
         url = self.config.notifications.public_url.rstrip("/")
         repeat_delivery = self._sns.faults.repeat_delivery
-        self._dispatcher = Dispatcher(self.store, self._sender, url, self._results, repeat_delivery)
+        holds_http = self.config.notifications.hold_http
+        self._dispatcher = Dispatcher(
+            self.store, self._sender, url, self._results, repeat_delivery, holds_http=holds_http
+        )
         try:
             await self._dispatcher.run()
         finally:

@@ -6,6 +6,6 @@ TOPIC = "sns"
 INBOX = "inbox"
 PERMISSIONS: dict[str, Permission] = {
     "Notifications/ListTopics": READ.on(lambda _: None, TOPIC),
-    "Notifications/GetTopic": READ.on("name", TOPIC),
-    "Notifications/Publish": WRITE.on("topic", TOPIC),
+    "Notifications/GetTopic": READ.on_regional("name", TOPIC),
+    "Notifications/Publish": WRITE.on_regional("topic", TOPIC),
 }

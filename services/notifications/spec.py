@@ -4,10 +4,14 @@ from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, PortSpec, Service
 
 SPEC = ServiceSpec(
     name="notifications",
+    aliases=("sns", "ses", "mail", "smtp"),
     protocols="SNS, SES, SMTP",
+    traits={"sns": ("sdk-only",)},
     service="services.notifications.main:NotificationsService",
     config="services.notifications.config:NotificationsConfig",
     aws_apis={"sns": "sns", "ses": "sns"},
+    aws_api_aliases={"sesv2": "ses"},
+    aws_sdk_ids=("SNS", "SES", "SESV2"),
     processes=3,
     first_port=880,
     standard_port=7880,
@@ -20,6 +24,8 @@ SPEC = ServiceSpec(
     },
     has_members=True,
     needs={"notifications.brokers": ("broker", "grpc")},
+    hold_setting="notifications.hold_http",
+    retention_settings=("mail.messages_max", "mail.bytes_max"),
     refers_to=("broker",),
     standard_ports=(
         StandardPort("sns", "sns"),
@@ -29,11 +35,21 @@ SPEC = ServiceSpec(
     ),
     aws_endpoint="sns",
     environment=(
-        EnvironmentVariable("AWS_ENDPOINT_URL_SNS", "sns", takes_all=False),
-        EnvironmentVariable("SMTP_URL", "smtp", takes_all=False, has_credentials=True),
+        EnvironmentVariable(
+            "AWS_ENDPOINT_URL_SNS", "sns", takes_all=False, related=("AWS_SNS_ENDPOINT*", "AWS_SES_ENDPOINT*")
+        ),
+        EnvironmentVariable(
+            "SMTP_URL",
+            "smtp",
+            takes_all=False,
+            has_credentials=True,
+            related=("SMTP_HOST", "SMTP_PORT", "SMTP_USER", "SMTP_USERNAME", "SMTP_PASS", "SMTP_PASSWORD"),
+            equivalents=(("SMTP_HOST", "${ORRERY_HOST}"), ("SMTP_PORT", "${ORRERY_SMTP_PORT}")),
+        ),
         EnvironmentVariable("ORRERY_MAIL_URL", "mail", takes_all=False),
         *AWS_CREDENTIALS,
     ),
+    resource_kinds=("sns_topics",),
     examples=("aws --endpoint-url {sns} sns list-topics", "curl {mail}/api/v1/messages"),
     command="list, read and wait for the mail in the inbox",
     command_name="mail",

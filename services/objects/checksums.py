@@ -51,8 +51,6 @@ DIGESTS: Mapping[str, Callable[[], Digest]] = {
     "XXHASH3": xxhash.xxh3_64,
     "XXHASH128": xxhash.xxh3_128,
 }
-ADDED_IN_2026 = frozenset({"SHA512", "MD5", "XXHASH64", "XXHASH3", "XXHASH128"})
-"""The checksum algorithms added in 2026, which Orrery release 0.3 does not support."""
 SIZES = {name: len(make().digest()) for name, make in DIGESTS.items()}
 _COMBINED: Mapping[str, Callable[[int, int, int], int]] = {
     "CRC32": checksums.combine_crc32,

@@ -10,7 +10,7 @@ from cluster.service.config import ReplicatedConfig
 from cluster.telemetry.config import AdminSection
 from net.http.address import split_address
 from net.security.egress_filter import NETWORKS_DENIED
-from services.objects.spec import REGION, ROOT_ACCESS_KEY
+from services.objects.spec import REGION, ROOT_ACCESS_KEY, SPEC
 
 REPLICAS_MIN = 3
 """Minimum number of replicas. With fewer, a member's lost data could not be recovered from the others."""
@@ -19,11 +19,11 @@ REPLICAS_MIN = 3
 class ObjectsSection(PlacementSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The `[objects]` configuration section."""
 
-    listen: str = "127.0.0.1:9000"
+    listen: str = SPEC.default_address("client")
     """host:port of the S3 API."""
     advertise: str = ""
     """host:port that remote clients use to reach `listen`. Empty: same as `listen`."""
-    grpc_listen: str = "127.0.0.1:9004"
+    grpc_listen: str = SPEC.default_address("grpc")
     """host:port of the gRPC API. Clients reach it at the host of `advertise`."""
     shards: Annotated[int, Meta(ge=1, le=64)] = 3
     """Number of Raft groups that the bucket metadata is sharded over. Use twice the number of processes that the
@@ -95,7 +95,7 @@ class ObjectsSection(PlacementSection, frozen=True, forbid_unknown_fields=True, 
     """
     target_ca_file: str = ""
     """The CA certificates that verify HTTPS webhooks. Empty: the system's certificates."""
-    members: tuple[str, ...] = ("objects-1=127.0.0.1:9001",)
+    members: tuple[str, ...] = SPEC.default_members
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -115,6 +115,8 @@ class ObjectsSection(PlacementSection, frozen=True, forbid_unknown_fields=True, 
 class ObjectsConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The configuration of an object store process."""
 
+    spec = SPEC
+
     node: Annotated[str, Meta(min_length=1)] = "objects-1"
     """This member's name; one of those in [objects] members."""
     data_dir: Annotated[str, Meta(min_length=1)] = "data/objects-1"
@@ -123,7 +125,4 @@ class ObjectsConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, k
 
     @property
     def endpoints(self) -> dict[str, str]:
-        address = self.objects.advertise or self.objects.listen
-        host = address.rpartition(":")[0]
-        port = self.objects.grpc_listen.rpartition(":")[2]
-        return {"s3": f"{self.http_scheme}{address}", "grpc": f"{host}:{port}"}
+        return self.endpoints_of("client") | self.endpoints_of("grpc")

@@ -8,12 +8,12 @@ import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from ipaddress import ip_network
 
 import grpc.aio
 
 from cluster.aws.authentication import root_access_of
 from cluster.aws.endpoint import AwsEndpoint
+from cluster.aws.regions import SEPARATE_REGIONS
 from cluster.delivery import Target, TargetSender
 from cluster.delivery.permissions import may_send
 from cluster.discovery.polled import PolledSource
@@ -38,12 +38,10 @@ from services.objects.data.blobs import BlobStore
 from services.objects.data.drive_discovery import DriveDiscovery
 from services.objects.data.drive_set import DriveSet
 from services.objects.data.interface import Redundancy
-from services.objects.drives.interface import FragmentName
 from services.objects.drives.local import LocalDrive
 from services.objects.drives.remote import drive_handlers
 from services.objects.errors import S3Error
 from services.objects.expirer import LifecycleExpirer
-from services.objects.features import FEATURES
 from services.objects.metadata.interface import FIRST_GROUP, Metadata, ShardState
 from services.objects.metadata.placed import PlacedMetadata
 from services.objects.metadata.replicated import NAME, RemoteMetadata
@@ -51,7 +49,6 @@ from services.objects.metrics import BucketMetrics, RepairMetrics, ShardMetrics
 from services.objects.notifications.duplicates import DuplicateEvents
 from services.objects.notifications.notifier import Notifier
 from services.objects.protection.collector import UNKNOWN_READS_GRACE_MS, GarbageCollector
-from services.objects.protection.comparison import find_unreferenced_fragments
 from services.objects.protection.draining import drain_node
 from services.objects.protection.lost_drives import DriveMonitor
 from services.objects.protection.repair_scanner import RepairScanner
@@ -78,6 +75,16 @@ class ObjectsService(PlacedService[ObjectsConfig]):
     """The object store service: metadata replicas, drives and listeners."""
 
     name = "objects"
+    features = (SEPARATE_REGIONS,)
+    established_features = (
+        "conditional-bucket-settings",
+        "lifecycle-transitions",
+        "multipart-checksums-2026",
+        "multi-service-user-policies",
+        "bucket-notifications",
+        "null-condition-in-any-case",
+        "sns-targets",
+    )
     data_format = 2
     """The on-disk format version. Format 1 has no blob ID index, so its blobs would be garbage-collected."""
     fixed_settings = SPEC.fixed_settings
@@ -95,10 +102,10 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         self._scanners: list[RepairScanner] = []
         # A full drive must fail instead of waiting for space, so that other drives are used.
         runtime = replace(process.runtime, disk=process.disk)
-        self._roster = DriveDiscovery(self.drives, runtime, process.inner_net, self.identity, config.objects.zone)
-        handlers = drive_handlers(
-            self._roster.local, self._roster.directories, self._roster.numbered, self._find_unreferenced_fragments
+        self._roster = DriveDiscovery(
+            self.drives, runtime, process.inner_net, self.identity, config.objects.zone, config.disk
         )
+        handlers = drive_handlers(self._roster.local, self._roster.directories, self._roster.numbered)
         self._bulk = BulkServer(self.internal_port.server, handlers)
         budget = ResponseBudget(DATA_BYTES_MAX)
         self.data = BlobStore(
@@ -107,19 +114,10 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         self.data.readers.register_rpc_handler(self.internal_port.server)
         self._duplicate_events = DuplicateEvents(lambda: [self.channel(member.id) for member in self.identity.others])
         self._duplicate_events.register_rpc(self.internal_port.server)
-        FEATURES.register_rpc(self.internal_port.server)
-        self._features = self.create_feature_gate(FEATURES)
         section = config.objects
-        denied = [*map(ip_network, section.networks_denied)]
         brokers = section.brokers or PolledSource(lambda: process.presence.member_addresses("broker", "grpc"))
-        self._sender = TargetSender(
-            process.runtime,
-            denied,
-            brokers,
-            process.cluster_net,
-            section.target_ca_file,
-            process.presence,
-            is_colocated=process.colocation is not None,
+        self._sender = TargetSender.for_process(
+            process, section.networks_denied, brokers, section.target_ca_file, process.presence
         )
 
     def settings_for_last_group(self, group: int) -> Mapping[str, object]:
@@ -302,7 +300,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
             sender=self._sender,
             may_send=self._may_send,
             disk_full_reason=lambda: self.full_disks.reject_reason,
-            supports=self._features.check,
+            supports=self.feature_gate.check,
             users=self.process.users,
             shared_users=None if self.process.users is None else SharedUsers(self.process.users.access),
             root_access=root_access_of(self.process, section.root_secret_key),
@@ -324,10 +322,6 @@ class ObjectsService(PlacedService[ObjectsConfig]):
     async def _refresh_drives(self) -> None:
         assert self._metadata is not None
         await self._roster.refresh(self._metadata)
-
-    async def _find_unreferenced_fragments(self, drive: int, names: Sequence[FragmentName]) -> list[FragmentName]:
-        assert self._metadata is not None
-        return await find_unreferenced_fragments(self._metadata, drive, names)
 
     def _on_fragments_missing(self, blob: Blob, drive: int) -> None:
         _log.info("a blob has missing fragments", extra={"blob": blob.id.hex(), "drive": drive})

@@ -2,15 +2,11 @@
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from cluster.pipeline import ClientProtocol, Operation, Result
-from cluster.pipeline.core import UNKNOWN
-from cluster.pipeline.metrics import MetricAlias, status_label
 from cluster.replica.shards import Shard
 from cluster.telemetry.series import labelled_metric_family
 from services.objects.metadata.buckets import GetUsage, ListBuckets
@@ -144,45 +140,15 @@ class BucketMetrics(Collector):
         yield from (size_bytes, versions)
 
 
-BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 60.0)
-
-
-SPECIFIED_NAMES = {"DeleteBucketLifecycleConfiguration": "DeleteBucketLifecycle"}
-"""The names in S3's specification of the operations that `S3Metrics` labels differently, by their label."""
-_LABELS = {UNKNOWN: "Unknown", **{name: label for label, name in SPECIFIED_NAMES.items()}}
-
-
 class S3Metrics(Collector):
-    """The metrics of the S3 port. They count all IAM and STS requests as the operation `ManageUsers`."""
+    """The traffic of the S3 port."""
 
-    def __init__(self, s3: ClientProtocol, other_protocols: Sequence[ClientProtocol]) -> None:
+    def __init__(self) -> None:
         self.received_bytes = 0
         self.sent_bytes = 0
         """Response body bytes, counted when the response starts."""
 
-        def name(operation: Operation, _: Result) -> str:
-            if operation.protocol is not s3:
-                return "ManageUsers"
-            return _LABELS.get(operation.name, operation.name)
-
-        self._requests = MetricAlias(
-            s3,
-            "orrery_objects_s3_requests",
-            "S3 requests handled, by operation and status.",
-            {"operation": name, "status": status_label},
-            other_protocols=other_protocols,
-        )
-        self._durations = replace(
-            self._requests,
-            name="orrery_objects_s3_request_seconds",
-            text="Seconds from the request head to the response head.",
-            labels={"operation": name},
-            bounds_s=BUCKETS_S,
-        )
-
     def collect(self) -> Iterator[Metric]:
-        yield from self._requests.collect()
-        yield from self._durations.collect()
         text = "S3 request body bytes received."
         yield CounterMetricFamily("orrery_objects_s3_received_bytes", text, self.received_bytes)
         yield CounterMetricFamily("orrery_objects_s3_sent_bytes", "S3 response body bytes sent.", self.sent_bytes)

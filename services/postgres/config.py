@@ -9,8 +9,8 @@ from msgspec import Meta
 
 from cluster.service.config import ServiceConfig
 from cluster.telemetry.config import AdminSection
-from net.http.address import join_address, split_address
 from runtime.config import ITEMS_WITH_COMMAS
+from services.postgres.spec import SPEC
 
 MANAGED_PARAMETERS = ("listen_addresses", "port", "unix_socket_directories", "data_directory", "hba_file", "ident_file")
 PATRONI_MINIMUMS = {
@@ -65,19 +65,19 @@ def _check_patroni_parameter(name: str, value: str) -> None:
 class PostgresSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The [postgres] section."""
 
-    listen: str = "127.0.0.1:5432"
+    listen: str = SPEC.default_address("client")
     """host:port for clients of the primary."""
     advertise: str = ""
     """host:port that remote clients use to reach `listen`. Defaults to `listen` if empty."""
-    replica_listen: str = "127.0.0.1:5433"
+    replica_listen: str = SPEC.default_address("replica")
     """host:port for clients of the replicas. Without a replica, they reach the primary."""
-    api_listen: str = "127.0.0.1:5445"
+    api_listen: str = SPEC.default_address("api")
     """host:port of the administration API."""
-    peer_listen: str = "127.0.0.1:5441"
+    peer_listen: str = SPEC.default_address("peer")
     """host:port at which the other members reach this node's server."""
-    patroni_listen: str = "127.0.0.1:8008"
+    patroni_listen: str = SPEC.default_address("patroni")
     """host:port of Patroni's REST API."""
-    server_listen: str = "127.0.0.1:5447"
+    server_listen: str = SPEC.default_address("server")
     """host:port of the server itself. Only the port is used, because the server always binds loopback."""
     members: tuple[str, ...] = ()
     """All members, including this node, as name=host:port of their peer ports. With several, Patroni runs them."""
@@ -147,6 +147,8 @@ class PostgresSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class PostgresConfig(ServiceConfig, frozen=True, forbid_unknown_fields=True):
     """The configuration of a postgres process."""
 
+    spec = SPEC
+
     node: Annotated[str, Meta(min_length=1)] = "postgres-1"
     data_dir: str = "data/postgres-1"
     admin: AdminSection = AdminSection("127.0.0.1:5442")
@@ -154,11 +156,6 @@ class PostgresConfig(ServiceConfig, frozen=True, forbid_unknown_fields=True):
 
     @property
     def endpoints(self) -> dict[str, str]:
-        address = self.postgres.advertise or self.postgres.listen
-        host, _ = split_address(address)
-        _, replica_port = split_address(self.postgres.replica_listen)
-        _, api_port = split_address(self.postgres.api_listen)
-        replica = join_address(host, replica_port)
-        api = join_address(host, api_port)
-        # The gateway finds a service's JSON API under the name `grpc`.
-        return {"postgres": address, "replica": replica, "api": api, "grpc": api}
+        ports = {"postgres": "client", "replica": "replica", "api": "api"}
+        ports["grpc"] = "api"  # The gateway finds a service's JSON API under this name.
+        return {name: self.advertised_address(port) for name, port in ports.items()}

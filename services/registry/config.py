@@ -15,13 +15,14 @@ from services.registry.checks.preservation import FailureBudget
 from services.registry.checks.results import FlapDamping
 from services.registry.dns.config import DnsSection
 from services.registry.interface import InvalidRequest
+from services.registry.spec import SPEC
 from services.registry.validation import validate_address, validate_node_name
 
 
 class RegistrySection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The `[registry]` configuration section."""
 
-    listen: str = "127.0.0.1:8500"
+    listen: str = SPEC.default_address("client")
     """host:port on which to serve clients. gRPC and Consul's HTTP API share this port."""
     advertise: str = ""
     """host:port at which remote clients reach `listen`. Empty: the same as `listen`."""
@@ -119,6 +120,8 @@ class ChecksSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class RegistryConfig(ServiceConfig, frozen=True, forbid_unknown_fields=True):
     """The configuration of a registry process."""
 
+    spec = SPEC
+
     node: Annotated[str, Meta(min_length=1)] = "registry-1"
     admin: AdminSection = AdminSection("127.0.0.1:8501")
     registry: RegistrySection = RegistrySection()
@@ -127,6 +130,5 @@ class RegistryConfig(ServiceConfig, frozen=True, forbid_unknown_fields=True):
 
     @property
     def endpoints(self) -> dict[str, str]:
-        address = self.registry.advertise or self.registry.listen
         dns = {"dns": self.dns.listen[0]} if self.dns.listen else {}
-        return {"registry": address, "consul": f"{self.http_scheme}{address}", **dns}
+        return self.endpoints_of("client") | dns

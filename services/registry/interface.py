@@ -40,10 +40,6 @@ class OperationFailed(RegistryError):
     """An operation on a key or a session is not possible in the current state. The message is Consul's."""
 
 
-class UpgradeInProgress(RegistryError):
-    """The request needs a feature that a process of an older release lacks."""
-
-
 class ResponseTooLarge(RegistryError):
     """A listing exceeds its size limit."""
 

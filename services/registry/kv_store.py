@@ -316,6 +316,8 @@ def to_registry_error(error: KvError) -> RegistryError:
     """Converts the error of a kv transaction."""
     if error.code is grpc.StatusCode.INVALID_ARGUMENT:
         return InvalidRequest(f"the request exceeds kv's limits: {error.message}")
+    if error.code is grpc.StatusCode.FAILED_PRECONDITION:  # The condition HAS_FREE_SPACE has failed.
+        return RegistryError(f"kv: {error.message}")
     return _to_unavailable(error)
 
 

@@ -28,7 +28,6 @@ from services.registry.consul_registration import ConsulServiceRegistration
 from services.registry.dns import DnsServer
 from services.registry.domain import RegistryNode
 from services.registry.faults import RegistryFaultSupport
-from services.registry.features import Feature
 from services.registry.interface import StoreUnavailable
 from services.registry.keyvalue.replica import KeyValueReplica
 from services.registry.keyvalue.sessions import SessionManager
@@ -79,7 +78,7 @@ class RegistryService(Service[RegistryConfig]):
         shared = RegistryNode(section.shared_node, section.shared_address or host)
         self._registrar = CatalogueRegistrar(catalogue, self._store, self._clock, shared=shared, counters=counters)
         self._self_registration = ConsulServiceRegistration(catalogue, self._registrar, config.node, host, client_port)
-        record = ProcessRecord(address, tuple(Feature))
+        record = ProcessRecord(address, features=("key-value", "many-headers"))
         self._keep_alive = ProcessKeepAlive(self._kv, catalogue, config.node, record, ttl_s=section.process_ttl_s)
         self._checks: CheckRunner | None = None
         """The health check runner, or None until `start_tasks` creates it after membership has started."""

@@ -89,7 +89,7 @@ class ProcessRecord(msgspec.Struct, frozen=True, omit_defaults=True):
 
     address: str = ""
     features: tuple[str, ...] = ()
-    """The values of the `Feature`s that the process supports."""
+    """The features that the process supports. Release 0.6 disables what a live process does not list."""
 
 
 class Tombstone(msgspec.Struct, frozen=True, omit_defaults=True):

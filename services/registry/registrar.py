@@ -20,7 +20,6 @@ from services.registry import interface, validation, write_plans
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.checks.results import next_check_state, truncate_output
 from services.registry.domain import CheckDefinition, CheckKind, CheckState, Instance, RegistryNode, fold_case
-from services.registry.features import require_readable_checks
 from services.registry.limits import BEATS_MAX
 from services.registry.metrics import RegistryCounters
 from services.registry.records import HeartbeatRecord, Key, KeyKind
@@ -74,7 +73,6 @@ class CatalogueRegistrar:
         """
         instance, checks = validation.with_instance_defaults(instance, checks, self.shared_node)
         validation.validate_registration(instance, checks)
-        require_readable_checks(self.copy, checks)
         if node is not None:
             validation.validate_node(node)
             if fold_case(node.name) != fold_case(instance.node):
@@ -166,7 +164,6 @@ class CatalogueRegistrar:
         validation.validate_node_name("node", node)
         validation.validate_check_definition(definition, "check")
         validation.validate_probe(definition, "check")
-        require_readable_checks(self.copy, [definition])
         if state is not None:
             state = msgspec.structs.replace(state, output=truncate_output(state.output))
         if fold_case(node) == fold_case(self.shared_node) and not definition.instance_id:

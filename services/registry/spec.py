@@ -4,6 +4,7 @@ from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec, StandardPor
 
 SPEC = ServiceSpec(
     name="registry",
+    aliases=("consul",),
     protocols="Consul",
     service="services.registry.main:RegistryService",
     config="services.registry.config:RegistryConfig",
@@ -18,7 +19,12 @@ SPEC = ServiceSpec(
     local_settings=("registry.kv", "registry.shared_address"),
     standard_ports=(StandardPort("consul", "consul", 8500), StandardPort("dns", "dns")),
     environment=(
-        EnvironmentVariable("CONSUL_HTTP_ADDR", "consul", takes_all=False),
+        EnvironmentVariable(
+            "CONSUL_HTTP_ADDR",
+            "consul",
+            takes_all=False,
+            related=("CONSUL_HTTP_*", "CONSUL_GRPC_*", "CONSUL_TLS_SERVER_NAME", "CONSUL_CAPATH"),
+        ),
         EnvironmentVariable("CONSUL_CACERT", file="ca"),
         EnvironmentVariable("CONSUL_CLIENT_CERT", file="certificate"),
         EnvironmentVariable("CONSUL_CLIENT_KEY", file="key"),

@@ -13,21 +13,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.replica import Command, CommandRefused
+from cluster.replica.record_format import encode_record
 from services.scheduler.schedule import Run, Schedule, run_id
-from services.scheduler.state import GROUP, SCHEDULE, Cursor, Group, SchedulerState, encode_record
+from services.scheduler.state import GROUP, SCHEDULE, Cursor, Group, SchedulerState
 
 SCHEDULES_MAX = 1_000_000
 GROUPS_MAX = 500
 TAGS_MAX = 50
 DELETE_BATCH_MAX = 200
-EXPECTED_DUE_TIME = "expected-due-time"
-"""The feature of members that check `PutSchedule.expected_due_ms`."""
-EXPECTED_GROUP = "expected-group"
-"""The feature of members that check `DeleteGroup.expected_created_ms`."""
-REGIONS = "regions"
-"""The feature of members that store `Schedule.region` and `Group.region`."""
-SNS_TARGETS = "sns-targets"
-"""The feature of members that can decode an `SnsTarget`."""
 
 
 class PutSchedule(Command[SchedulerState, int], tag="PutSchedule"):

@@ -8,20 +8,21 @@ from msgspec import Meta
 from cluster.aws.config import AwsSection
 from cluster.service.config import ReplicatedConfig, ReplicationSection
 from cluster.telemetry.config import AdminSection
-from net.http.address import join_address, split_address
+from net.http.address import split_address
 from net.security.egress_filter import NETWORKS_DENIED
+from services.scheduler.spec import SPEC
 
 
 class SchedulerSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The [scheduler] section."""
 
-    listen: str = "127.0.0.1:7580"
+    listen: str = SPEC.default_address("client")
     """host:port on which to listen for gRPC and JSON clients."""
     advertise: str = ""
     """host:port that remote clients use to reach `listen`. Defaults to `listen` if empty."""
-    eventbridge_listen: str = "127.0.0.1:7584"
+    eventbridge_listen: str = SPEC.default_address("eventbridge")
     """host:port on which to listen for clients of the EventBridge Scheduler API."""
-    members: tuple[str, ...] = ("scheduler-1=127.0.0.1:7581",)
+    members: tuple[str, ...] = SPEC.default_members
     """All members, including this node, as name=host:port of their peer ports. The list must be the same on every
     member: different lists at the first start create incompatible clusters.
     """
@@ -30,6 +31,9 @@ class SchedulerSection(ReplicationSection, frozen=True, forbid_unknown_fields=Tr
     networks_denied: Annotated[tuple[str, ...], Meta(max_length=256)] = tuple(map(str, NETWORKS_DENIED))
     """Networks to which HTTP targets may not connect, also after a redirect. The default covers cloud metadata
     services."""
+    hold_http: bool = False
+    """Whether schedules with an HTTP target wait. `orrery restore` sets it, because the original cluster may
+    still be running."""
     target_ca_file: str = ""
     """The CA certificates that verify HTTPS targets. Defaults to the system's certificates if empty."""
 
@@ -44,14 +48,10 @@ class SchedulerSection(ReplicationSection, frozen=True, forbid_unknown_fields=Tr
 class SchedulerConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The configuration of a scheduler process."""
 
+    spec = SPEC
+
     node: Annotated[str, Meta(min_length=1)] = "scheduler-1"
     data_dir: Annotated[str, Meta(min_length=1)] = "data/scheduler-1"
     admin: AdminSection = AdminSection("127.0.0.1:7582")
     scheduler: SchedulerSection = SchedulerSection()
     aws: AwsSection = AwsSection()
-
-    @property
-    def endpoints(self) -> dict[str, str]:
-        address = self.scheduler.advertise or self.scheduler.listen
-        eventbridge = join_address(split_address(address)[0], split_address(self.scheduler.eventbridge_listen)[1])
-        return {"scheduler": address, "eventbridge": self.http_scheme + eventbridge}

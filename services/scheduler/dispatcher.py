@@ -6,7 +6,6 @@ result. A new leader delivers all pending runs again, so delivery is at least on
 
 import asyncio
 import logging
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -14,7 +13,7 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from cluster.delivery import DeliveryFailed, SnsTarget, TargetSender
+from cluster.delivery import DeliveryFailed, HttpTarget, SnsTarget, TargetSender
 from cluster.delivery.sender import duplicate_id
 from cluster.delivery.targets import FIELD_CHARACTERS_MAX, ID_HEADER
 from cluster.jobs import job_item
@@ -22,8 +21,9 @@ from cluster.replica import ReplicaError, ReplicatedState
 from cluster.replica.batching import encoded_size, first_batch
 from net.resilience.retries import Backoff
 from runtime import Randomness
-from runtime.clock_offset import ClockOffset, wait_until_delivered
+from runtime.clock_offset import ClockOffset, Unfinished, wait_until_delivered
 from runtime.tasks import TaskScope, wait_for_event
+from services.scheduler.advance_plan import AdvancePlan
 from services.scheduler.api.eventbridge_shapes import dead_letter_attributes
 from services.scheduler.commands import DueRun, RecordAttempts, StartRuns
 from services.scheduler.metrics import SchedulerMetrics
@@ -44,8 +44,6 @@ DEAD_LETTER_ATTEMPTS_MAX = 300
 """The number of attempts to reach a dead-letter target, which takes most of a day."""
 MISSING_DEAD_LETTER_ATTEMPTS_MAX = 12
 """The number of attempts if the dead-letter target does not exist, which leaves at least 9 minutes to create it."""
-RUNS_PER_ADVANCE_MAX = 100
-"""The runs of one schedule that an advance of the clock starts as if they were on time. Further ones are missed."""
 BACKOFF = Backoff(base_delay_s=1.0, delay_s_max=300.0)
 
 RepeatDelivery: TypeAlias = Callable[[Schedule, Callable[[], Awaitable[None]]], Awaitable[None]]
@@ -78,6 +76,8 @@ class Dispatcher:
         metrics: SchedulerMetrics,
         repeat_delivery: RepeatDelivery | None = None,
         offset: ClockOffset | None = None,
+        *,
+        holds_http: bool = False,
     ) -> None:
         """Creates a dispatcher. `now_ms` returns 0 while the time is unknown, so that no run is due."""
         self._replicas = replicas
@@ -88,8 +88,8 @@ class Dispatcher:
         self._metrics = metrics
         self._repeat_delivery = repeat_delivery
         self._offset = offset or ClockOffset()
-        self._advance_runs = Counter[str]()
-        """The number of each schedule's runs in the current advance of the clock. Empty at other times."""
+        self._holds_http = holds_http
+        self._plan = AdvancePlan(state, self._offset, now_ms)
         self._is_starting = False
         """Whether the schedules of a batch are missing from `SchedulerState.due`, because its proposal is pending."""
         self._slots = WorkerSlots()
@@ -107,14 +107,27 @@ class Dispatcher:
             scope.spawn(self._deliver_pending_runs(scope), name="deliver")
             scope.spawn(self._record_results(), name="record")
 
-    async def catch_up(self) -> None:
-        """Starts the runs that an advance of the clock has made due, and waits for a limited time for their results."""
+    async def catch_up(self) -> Unfinished:
+        """Starts the runs that an advance of the clock has made due, and waits for a limited time for their results.
+
+        The remaining runs start afterwards.
+        """
         now_ms = self._now_ms()
         self._wake()
-        try:
-            await wait_until_delivered(lambda: not self._has_work(now_ms))
-        finally:
-            self._advance_runs.clear()
+        await self._plan.update()
+        await wait_until_delivered(lambda: not self._has_work(now_ms))
+        pending = [f"schedule {name}" for name in self._unfinished_schedules(now_ms)]
+        capped = [f"schedule {name}" for name in self._plan.take_capped() if not self._is_held(name)]
+        return Unfinished(pending, capped)
+
+    def _unfinished_schedules(self, now_ms: int) -> list[str]:
+        """Returns the schedules with a run or an attempt that was due at `now_ms`, and has no result yet."""
+        names = {name for name, cursor in self._state.cursors.items() if NEVER < cursor.due_ms <= now_ms}
+        for name, runs in self._state.pending.items():
+            is_due = (run.time_ms <= now_ms if run.attempts else run.due_ms <= now_ms for run in runs.values())
+            if any(is_due):
+                names.add(name)
+        return sorted(name for name in names if not self._is_held(name))
 
     def _has_work(self, now_ms: int) -> bool:
         # The first attempt of a run is due at its start, which is later than `now_ms`.
@@ -142,8 +155,12 @@ class Dispatcher:
         loop = asyncio.get_running_loop()
         while True:
             await self._wait_for_deadline(state.due, self._start_wakeup)
+            await self._plan.update()
             now_ms = self._now_ms()
             names = state.due.pop_due(now_ms, BATCH_RUNS_MAX)
+            names = [name for name in names if not self._is_held(name)]
+            # A schedule that must wait returns to the heap with the result of its pending run.
+            names = [name for name in names if not self._plan.must_wait(name)]
             if not names:
                 continue
             next_batch_s = loop.time() + START_PAUSE_S
@@ -160,12 +177,16 @@ class Dispatcher:
             if len(names) < BATCH_RUNS_MAX and not self._offset.step_s:
                 await asyncio.sleep(max(0.0, next_batch_s - loop.time()))
 
+    def _is_held(self, name: str) -> bool:
+        """Returns whether a schedule starts no runs. It is indexed again when it changes or the process restarts."""
+        schedule = self._state.schedule(name) if self._holds_http else None
+        return schedule is not None and isinstance(schedule.target, HttpTarget)
+
     def _decide(self, name: str, now_ms: int) -> DueRun:
         cursor = self._state.cursors[name]
         schedule = self._state.schedule(name)
         assert schedule is not None, "every cursor has a schedule"
-        if self._offset.step_s and self._advance_runs[name] < RUNS_PER_ADVANCE_MAX:
-            self._advance_runs[name] += 1
+        if self._plan.includes_next_run(name):
             now_ms = cursor.due_ms  # An advance is not an outage.
         try:
             starts, next_due_ms = schedule.advance(cursor.due_ms, now_ms)
@@ -183,7 +204,9 @@ class Dispatcher:
                 if loaded := self._load(run_id):
                     run, schedule = loaded
                     destination = schedule.dead_letter if run.exhausted else schedule.target
-                    self._slots.add(repr(destination), run_id)
+                    is_held = self._holds_http and isinstance(destination, HttpTarget)
+                    if not is_held:
+                        self._slots.add(repr(destination), run_id)
             for target, run_id in self._slots.acquire():
                 scope.spawn(self._run_worker(target, run_id), name="attempt")
             self._metrics.workers.set(self._slots.busy)

@@ -1,25 +1,23 @@
 """Assembles the scheduler process: one Raft group, its APIs, and a dispatcher that runs while the process leads."""
 
 import asyncio
-from ipaddress import ip_network
 
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.endpoint import AwsEndpoint
+from cluster.aws.regions import SEPARATE_REGIONS, Regions
 from cluster.delivery import TargetSender
 from cluster.pb.orrery.scheduler.v1 import scheduler_pb2
 from cluster.replica import ReplicaError
 from cluster.replica.shards import Shard
 from cluster.service import Process
-from cluster.service.features import Features
 from cluster.service.sharded import ShardedService
 from net.http import HttpLimits
 from net.rpc.factories import RpcOptions
-from runtime.clock_offset import Stage, wait_until
+from runtime.clock_offset import Stage, Unfinished, wait_until
 from runtime.tasks import TaskScope
 from services.scheduler.api.admin import REQUEST_BYTES_MAX, SchedulerApi
 from services.scheduler.api.eventbridge import EventBridgeApi
 from services.scheduler.api.faults import SchedulerGrpcFaultSupport
-from services.scheduler.commands import EXPECTED_DUE_TIME, EXPECTED_GROUP, REGIONS, SNS_TARGETS
 from services.scheduler.config import SchedulerConfig
 from services.scheduler.dispatcher import RETRY_PAUSE_S, Dispatcher
 from services.scheduler.metrics import SchedulerMetrics
@@ -29,7 +27,6 @@ from services.scheduler.store import ScheduleStore
 from storage.lsm.options import LsmOptions
 
 GROUP = 1
-FEATURES = Features("orrery.scheduler.v1.Features", "List", (EXPECTED_DUE_TIME, EXPECTED_GROUP, REGIONS, SNS_TARGETS))
 EVENTBRIDGE_LIMITS = HttpLimits(body_bytes_max=REQUEST_BYTES_MAX, idle_s_max=300.0)
 CLOCK_SAMPLE_INTERVAL_S = 2.0
 CLOCK_SAMPLE_SLOW_S = 0.05
@@ -44,6 +41,8 @@ class SchedulerService(ShardedService[SchedulerConfig]):
     """The service that stores schedules and delivers their runs."""
 
     name = "scheduler"
+    features = (SEPARATE_REGIONS,)
+    established_features = ("expected-due-time", "expected-group", "regions", "sns-targets")
     permissions = PERMISSIONS
 
     def __init__(self, process: Process, config: SchedulerConfig) -> None:
@@ -52,15 +51,8 @@ class SchedulerService(ShardedService[SchedulerConfig]):
         self._port = process.grpc_port(
             section.listen, [scheduler_pb2.DESCRIPTOR], options=RpcOptions(message_bytes_max=REQUEST_BYTES_MAX)
         )
-        denied = [*map(ip_network, section.networks_denied)]
-        self._sender = TargetSender(
-            process.runtime,
-            denied,
-            section.brokers,
-            process.cluster_net,
-            section.target_ca_file,
-            process.presence,
-            is_colocated=process.colocation is not None,
+        self._sender = TargetSender.for_process(
+            process, section.networks_denied, section.brokers, section.target_ca_file, process.presence
         )
         self._metrics = SchedulerMetrics(process.metrics)
         self._dispatcher: Dispatcher | None = None
@@ -71,14 +63,12 @@ class SchedulerService(ShardedService[SchedulerConfig]):
         runtime = self.process.runtime
         self.schedules = await self.replicate_shards(GROUP, "schedules", SchedulerState)
         (shard,) = self.schedules.shards
-        FEATURES.register_rpc(self.internal_port.server)
-        gate = self.create_feature_gate(FEATURES)
         self.store = ScheduleStore(
             shard,
             self.retention_clock,
             runtime.random,
             lambda: self.full_disks.reject_reason,
-            gate.is_supported,
+            Regions(self.config.aws.shared_regions, self.feature_gate.is_supported),
             self.process.clock_offset,
         )
         access = self.process.users.access if self.process.users is not None else None
@@ -97,12 +87,17 @@ class SchedulerService(ShardedService[SchedulerConfig]):
         super().start_tasks(scope)
         scope.spawn(self.schedules.run_on_leaders(self._sample_clocks, "clock sampling"), name="clock sampling")
         scope.spawn(self.schedules.run_on_leaders(self._dispatch, "dispatcher"), name="dispatcher")
+        self.process.clock_offset.on_advance(Stage.BEFORE, self._wait_for_dispatcher)
         self.process.clock_offset.on_advance(Stage.CONSEQUENCES, self._catch_up)
 
-    async def _catch_up(self) -> None:
+    async def _wait_for_dispatcher(self) -> None:
+        """Waits for the dispatcher, which must see the clock move to distinguish an advance from an outage."""
         await wait_until(lambda: self._dispatcher is not None)
+
+    async def _catch_up(self) -> Unfinished:
+        await self._wait_for_dispatcher()
         assert self._dispatcher is not None
-        await self._dispatcher.catch_up()
+        return await self._dispatcher.catch_up()
 
     async def close(self) -> None:
         await self._sender.close()
@@ -134,7 +129,18 @@ class SchedulerService(ShardedService[SchedulerConfig]):
         random = self.process.runtime.random
         repeat_delivery = self._faults.repeat_delivery
         offset = self.process.clock_offset
-        dispatcher = Dispatcher(shard, state, self._sender, self.now_ms, random, self._metrics, repeat_delivery, offset)
+        holds_http = self.config.scheduler.hold_http
+        dispatcher = Dispatcher(
+            shard,
+            state,
+            self._sender,
+            self.now_ms,
+            random,
+            self._metrics,
+            repeat_delivery,
+            offset,
+            holds_http=holds_http,
+        )
         self._dispatcher = dispatcher
         try:
             await dispatcher.run()

@@ -3,8 +3,8 @@
 from cluster.pipeline.permissions import READ, WRITE, Permission
 
 PERMISSIONS: dict[str, Permission] = {
-    **{f"Scheduler/{method}": WRITE.on("name") for method in ("Put", "Delete", "Pause", "Resume", "RunNow")},
-    "Scheduler/Get": READ.on("name"),
-    "Scheduler/ListRuns": READ.on("name"),
+    **{f"Scheduler/{method}": WRITE.on_regional("name") for method in ("Put", "Delete", "Pause", "Resume", "RunNow")},
+    "Scheduler/Get": READ.on_regional("name"),
+    "Scheduler/ListRuns": READ.on_regional("name"),
     "Scheduler/List": READ,
 }

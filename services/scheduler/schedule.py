@@ -64,7 +64,7 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
 
     def validate(self) -> None:
         """Raises ValueError with the field that is invalid."""
-        validate_name(self.name)
+        validate_name(self.name.removeprefix(f"{self.region}:") if self.region else self.name)
         parse_timing(self.expression, self.time_zone)
         self.target.validate()
         if self.dead_letter is not None:

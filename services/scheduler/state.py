@@ -12,19 +12,15 @@ Invariant: the cursor passes a due time in the same command that stores its run,
 """
 
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 from msgspec import Struct
-from msgspec.msgpack import decode, encode
 
 from cluster.replica import CommandRefused
+from cluster.replica.record_format import decode_record, encode_record
 from cluster.replica.record_state import RecordEngine, RecordState
 from services.scheduler.schedule import Overlap, Run, Schedule
 from structures.deadline_heap import DeadlineHeap
 
-T = TypeVar("T")
-
-FORMAT_VERSION = b"\x01"
 SCHEDULE = b"s"
 CURSOR = b"c"
 PENDING = b"p"
@@ -62,18 +58,6 @@ class Group(Struct, frozen=True):
     """The region in which it was created. If empty, its ARN names the region of each request."""
 
 
-def encode_record(value: Struct) -> bytes:
-    """Encodes a stored value, with the format version first."""
-    return FORMAT_VERSION + encode(value)
-
-
-def decode_record(data: bytes, kind: type[T]) -> T:
-    """Decodes a stored value. Raises ValueError if it has another format version."""
-    if data[:1] != FORMAT_VERSION:
-        raise ValueError(f"a scheduler record has the unknown format version {data[:1].hex()}")
-    return decode(memoryview(data)[1:], type=kind)
-
-
 class SchedulerState(RecordState):
     """All schedules, their pending runs and their history."""
 
@@ -101,6 +85,16 @@ class SchedulerState(RecordState):
     def schedule(self, name: str) -> Schedule | None:
         data = self.get(SCHEDULE + name.encode())
         return None if data is None else decode_record(data, Schedule)
+
+    def schedule_region(self, name: str) -> str | None:
+        """Returns the region of the schedule with a stored name, or None."""
+        schedule = self.schedule(name)
+        return None if schedule is None else schedule.region
+
+    def group_region(self, name: str) -> str | None:
+        """Returns the region of the group with a stored name, or None."""
+        group = self.groups.get(name)
+        return None if group is None else group.region
 
     def require_cursor(self, name: str) -> Cursor:
         """Returns the cursor of a schedule. Raises CommandRefused if the schedule does not exist."""

@@ -3,29 +3,24 @@
 The methods raise ValueError for invalid input, CommandRefused, and ReplicaError if the request can be retried.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
-from itertools import chain, islice
+from collections.abc import Callable, Sequence
+from itertools import chain
 
 from msgspec.structs import replace
 
+from cluster.aws.regions import UPGRADE_REQUIRED, Regions, describe_other_regions, plain_name
 from cluster.replica import CommandRefused, NoLeader, Overloaded
+from cluster.replica.record_format import decode_record
 from cluster.replica.state import ReplicatedState, StateReplica
 from cluster.service.cluster_clocks import RetentionClock
 from runtime import Randomness
 from runtime.clock_offset import ClockOffset
-from services.scheduler.commands import (
-    EXPECTED_DUE_TIME,
-    EXPECTED_GROUP,
-    REGIONS,
-    SNS_TARGETS,
-    DeleteGroup,
-    PutSchedule,
-    StartManualRun,
-)
+from services.scheduler.commands import DeleteGroup, PutSchedule, StartManualRun
 from services.scheduler.schedule import Progress, Run, Schedule
-from services.scheduler.state import HISTORY_RUNS, SCHEDULE, Cursor, SchedulerState, decode_record
+from services.scheduler.state import HISTORY_RUNS, SCHEDULE, Cursor, Group, SchedulerState
 
 PAGE_SCHEDULES_MAX = 100
+SCANNED_SCHEDULES_MAX = 2000
 PUT_ATTEMPTS_MAX = 20
 
 
@@ -38,13 +33,11 @@ class ScheduleStore:
         clock: RetentionClock,
         random: Randomness,
         reject_reason: Callable[[], str],
-        is_supported: Callable[[str], Awaitable[bool]],
+        regions: Regions,
         offset: ClockOffset | None = None,
     ) -> None:
-        """Creates the store. `reject_reason` returns a message while the disks are too full for new schedules, and
-        `is_supported` returns whether all members support a feature.
-        """
-        self._is_supported = is_supported
+        """Creates the store. `reject_reason` returns a message while the disks are too full for new schedules."""
+        self.regions = regions
         self.shard = shard
         self.replicas: ReplicatedState[SchedulerState] = shard
         self.read = shard.read
@@ -67,17 +60,46 @@ class ScheduleStore:
         if reason := self._reject_reason():
             raise Overloaded(reason)
 
-    async def storable_region(self, region: str) -> str:
-        """Returns the region to store in a new schedule or group: none while an older member would drop it."""
-        return region if await self._is_supported(REGIONS) else ""
+    async def locate(self, reference: str) -> str:
+        """Returns the stored name of an existing schedule."""
+        state = await self.read()
+        name = self.regions.find(reference, state.schedule_region)
+        if name not in state.cursors:
+            elsewhere = describe_other_regions(reference, state.schedule_region, state.cursors)
+            raise CommandRefused("NotFound", f"schedule {plain_name(reference)!r} does not exist{elsewhere}")
+        return name
+
+    async def find_group(self, reference: str) -> Group:
+        state = await self.read()
+        group = state.groups.get(self.regions.find(reference, state.group_region))
+        if group is None:
+            elsewhere = describe_other_regions(reference, state.group_region, state.groups)
+            raise CommandRefused("NotFound", f"schedule group {plain_name(reference)[:64]!r} does not exist{elsewhere}")
+        return group
+
+    async def place(self, reference: str) -> str:
+        """Returns the stored name of a schedule, or the one to create. That starts with its group's stored name."""
+        state = await self.read()
+        stored = self.regions.place(reference, state.schedule_region)
+        group_reference, is_in_group, name = reference.partition("/")
+        if is_in_group and stored not in state.cursors:
+            group = await self.find_group(group_reference)
+            stored = f"{group.name}/{name}"
+        return await self._require_storable(stored)
+
+    async def place_group(self, reference: str) -> str:
+        """Returns the stored name of a group, or the one to create."""
+        state = await self.read()
+        return await self._require_storable(self.regions.place(reference, state.group_region))
+
+    async def _require_storable(self, name: str) -> str:
+        if name != plain_name(name) and not await self.regions.are_supported():
+            raise ValueError(UPGRADE_REQUIRED)
+        return name
 
     async def put(self, schedule: Schedule, expected_revision: int | None = None) -> int:
         """Creates or replaces a schedule, and returns its next due time."""
         schedule.validate()
-        if schedule.has_sns_target:
-            is_supported = await self._is_supported(SNS_TARGETS)
-            if not is_supported:
-                raise ValueError("SNS targets are available once all members of the scheduler have been upgraded")
         self.require_free_space()
         return await self._replace(schedule, expected_revision)
 
@@ -87,10 +109,8 @@ class ScheduleStore:
         state = self.shard.state
         for attempt in range(PUT_ATTEMPTS_MAX):
             now_ms = await self.now_ms()
-            checks_due_time = False
             # A new schedule needs no read barrier: the revision 0 is rejected if this replica is stale.
             if attempt or expected_revision or name in state.cursors:
-                checks_due_time = await self._is_supported(EXPECTED_DUE_TIME)
                 state = await self.read()
             previous = _progress(state, name, now_ms)
             revision = state.cursors[name].revision if previous else 0
@@ -101,7 +121,7 @@ class ScheduleStore:
             stored = schedule
             if previous:
                 needs_new_due_time = not schedule.paused and not schedule.has_same_timing(previous.schedule)
-                if checks_due_time and needs_new_due_time:
+                if needs_new_due_time:
                     expected_due_ms = previous.next_due_ms
                 stored = replace(schedule, region=previous.schedule.region)
             first_due_ms = schedule.first_due_ms(now_ms, previous, resuming=resuming)
@@ -120,28 +140,44 @@ class ScheduleStore:
         return schedule, replace(cursor)  # A copy, because commands change the cursor in place.
 
     async def page(
-        self, prefix: str, start: str, limit: int, ranges: Sequence[tuple[bytes, bytes]] = ((b"", b""),)
+        self,
+        prefix: str,
+        start: str,
+        limit: int,
+        ranges: Sequence[tuple[bytes, bytes]] = ((b"", b""),),
+        region: str = "",
+        is_readable: Callable[[str], bool] = lambda _: True,
     ) -> tuple[list[tuple[Schedule, Cursor]], str]:
         """Returns the schedules from the name `start` on, and the name at which the next page starts, if any.
 
-        Both are within `ranges`, which are in ascending order. An empty end means no upper bound.
+        Both are within `ranges`, in which an empty end means no upper bound, and have readable plain names. A page
+        ends early after many schedules that are not in `region`.
         """
         state = await self.read()
         limit = min(limit or PAGE_SCHEDULES_MAX, PAGE_SCHEDULES_MAX)
         scan_start = max(prefix.encode(), start.encode())
         scan_end = prefix.encode() + b"\xff"
         bounds = []
-        for range_start, range_end in ranges:
+        for range_start, range_end in sorted(ranges):
             low = max(range_start, scan_start)
             high = min(range_end, scan_end) if range_end else scan_end
             if low < high:
                 bounds.append((low, high))
+                scan_start = high  # The ranges may overlap.
         scans = (state.scan(SCHEDULE + low, SCHEDULE + high) for low, high in bounds)
-        rows = islice(chain.from_iterable(scans), limit + 1)
-        schedules = [decode_record(value, Schedule) for _, value in rows]
+        schedules: list[Schedule] = []
         next_name = ""
-        if len(schedules) > limit:
-            next_name = schedules.pop().name
+        for scanned, (_, value) in enumerate(chain.from_iterable(scans)):
+            schedule = decode_record(value, Schedule)
+            if not is_readable(plain_name(schedule.name)):
+                continue
+            is_accepted = self.regions.lists(region, schedule.region)
+            is_full = is_accepted and len(schedules) == limit
+            if is_full or scanned >= SCANNED_SCHEDULES_MAX:
+                next_name = schedule.name
+                break
+            if is_accepted:
+                schedules.append(schedule)
         page = [(schedule, replace(state.cursors[schedule.name])) for schedule in schedules]
         return page, next_name
 
@@ -162,8 +198,7 @@ class ScheduleStore:
         """Deletes a schedule group with its schedules, in batches."""
         state = await self.read()
         group = state.require_group(name)
-        expected_created_ms = group.created_ms if await self._is_supported(EXPECTED_GROUP) else None
-        command = DeleteGroup(name, expected_created_ms)
+        command = DeleteGroup(name, group.created_ms)
         while not await self.replicas.propose(command):
             pass
 

@@ -23,9 +23,9 @@ from services.search.api.maintenance import MaintenanceApi
 from services.search.api.rest import BODY_BYTES_MAX, RestApi
 from services.search.api.stats import StatsApi
 from services.search.api.templates import KINDS, TemplateApi
-from services.search.catalog.compatibility import FEATURES
+from services.search.catalog.cluster_settings import default_cluster_settings
 from services.search.catalog.model import Catalog
-from services.search.catalog.store import CatalogStore
+from services.search.catalog.store import INDEX_FORMAT_3, CatalogStore
 from services.search.config import SearchConfig
 from services.search.coordinator.holders import Holders
 from services.search.coordinator.local_searches import LocalSearches
@@ -33,11 +33,11 @@ from services.search.coordinator.nodes import Nodes
 from services.search.coordinator.searches import Searches
 from services.search.engine.interface import SearchIndexes
 from services.search.engine.real.index import TantivyIndexes
-from services.search.faults import RefreshPoints
 from services.search.indexing.feeder import Feeder
+from services.search.indexing.refresh_points import RefreshPoints
 from services.search.indexing.throttle import WriteThrottle
 from services.search.mapping.patterns import evict_compiled_patterns
-from services.search.metrics import SearchMetrics, register_request_metrics
+from services.search.metrics import SearchMetrics
 from services.search.peers import Peers
 from services.search.permissions import PERMISSIONS
 from services.search.result_size import NODE_BYTES_MAX, NodeMemory
@@ -90,6 +90,8 @@ class SearchService(PlacedService[SearchConfig]):
     """The service that stores documents and searches them."""
 
     name = "search"
+    features = (INDEX_FORMAT_3,)
+    established_features = ("index-format-2", "unimplemented-parts")
     permissions = PERMISSIONS
 
     def __init__(self, process: Process, config: SearchConfig) -> None:
@@ -103,7 +105,6 @@ class SearchService(PlacedService[SearchConfig]):
             process.runtime.clock.wall_s,
             elasticsearch_clients=config.search.elasticsearch_clients,
         )
-        register_request_metrics(process.metrics, self.rest.protocol, self.rest.operation_label)
         self._port = process.grpc_port(
             config.search.listen, [search_pb2.DESCRIPTOR], rest=(self.rest, HTTP_LIMITS), checks_host=True
         )
@@ -112,15 +113,15 @@ class SearchService(PlacedService[SearchConfig]):
 
     async def open(self) -> None:
         await super().open()
-        FEATURES.register_rpc(self.internal_port.server)
         catalog_state = await self.replicate(CATALOG_GROUP, Catalog())
         assert isinstance(catalog_state, LocalReplicatedState)  # Every node has a replica of the catalog.
         self.catalog = CatalogStore(
             catalog_state,
             self.process.runtime,
             self.full_disks,
-            self.create_feature_gate(FEATURES),
+            self.feature_gate,
             self.rest.memory,
+            cluster_defaults=default_cluster_settings(requires_index_names=self.config.search.requires_index_names),
         )
         self.groups = await self.replicate_shards(FIRST_DOCUMENT_GROUP, "documents", Records, GROUPS)
         self.groups.measure = lambda group: group.state.live_bytes()
@@ -141,7 +142,8 @@ class SearchService(PlacedService[SearchConfig]):
         peers = Peers(self.identity, self.channel, runtime.random)
         peers.register_rpc(self.internal_port.server)
         holders = Holders(peers, self.groups, self.routing.router)
-        self._refresh_points = RefreshPoints(self.process.pipeline, feeder)
+        started_ms = int(runtime.clock.wall_s() * 1000)
+        self._refresh_points = RefreshPoints(self.process.pipeline, feeder, started_ms)
         throttle = WriteThrottle(feeder, holders)
         documents = DocumentStore(catalog, reads, throttle.wait, runtime.random, self._refresh_points, memory=memory)
         self.local_searches = LocalSearches(
@@ -227,6 +229,6 @@ class SearchService(PlacedService[SearchConfig]):
         while True:
             await asyncio.sleep(EXPIRY_INTERVAL_S)
             await self.searches.expire_scrolls()
-            self._refresh_points.release_if_unused()
+            self._refresh_points.release_unused(await self.catalog.read(fresh=False))
             if self.rest.memory.is_exhausted():
                 evict_compiled_patterns()

@@ -2,30 +2,6 @@
 
 from prometheus_client import CollectorRegistry, Counter, Gauge
 
-from cluster.pipeline import ClientProtocol
-from cluster.pipeline.metrics import Label, MetricAlias, status_label
-
-_BUCKETS_S = (0.001, 0.0025, 0.01, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 30.0)
-
-
-def register_request_metrics(registry: CollectorRegistry, opensearch: ClientProtocol, operation_label: Label) -> None:
-    """Registers the metrics of REST requests, which are computed from the pipeline's numbers."""
-    requests = MetricAlias(
-        opensearch,
-        "orrery_search_requests",
-        "REST requests, by operation and status.",
-        {"operation": operation_label, "status": status_label},
-    )
-    durations = MetricAlias(
-        opensearch,
-        "orrery_search_request_seconds",
-        "Duration of REST requests, by operation.",
-        {"operation": operation_label},
-        _BUCKETS_S,
-    )
-    registry.register(requests)
-    registry.register(durations)
-
 
 class SearchMetrics:
     """The metrics of one search process."""

@@ -4,7 +4,7 @@ import json
 import math
 import re
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -20,7 +20,7 @@ PATTERN_LENGTH_MAX = 32_768
 """The length of a pattern of fields or indexes."""
 DIAGNOSED_BYTES_MAX = 64 << 10
 """The size up to which JSON is parsed again to name a duplicate key."""
-_decode_floats_as_text = msgspec.json.Decoder(float_hook=str).decode
+decode_floats_as_text = msgspec.json.Decoder(float_hook=str).decode
 _STARS = re.compile(r"\*\*+")
 _SPACE_AND_CONTROL_CHARACTERS = "".join(map(chr, range(ord(" ") + 1)))
 
@@ -28,7 +28,7 @@ _SPACE_AND_CONTROL_CHARACTERS = "".join(map(chr, range(ord(" ") + 1)))
 def decode_json(data: bytes, error_type: str = PARSING, *, floats_as_text: bool = False) -> Any:
     """Decodes JSON. Raises SearchError if it is invalid or nested more than `JSON_DEPTH_MAX` levels deep."""
     try:
-        value = _decode_floats_as_text(data) if floats_as_text else decode_json_value(data)
+        value = decode_floats_as_text(data) if floats_as_text else decode_json_value(data)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
         raise SearchError(error_type, f"failed to parse JSON: {error}") from None
     is_flat = data.find(b"[") < 0 and data.find(b"{", 1) < 0  # Searching is much faster than counting.
@@ -134,6 +134,11 @@ def glob_matches(pattern: str, name: str) -> bool:
             return False
         position += len(part)
     return name.endswith(parts[-1], position)
+
+
+def matches_any(patterns: Iterable[str], name: str) -> bool:
+    """Returns whether at least one pattern matches a name."""
+    return any(glob_matches(pattern, name) for pattern in patterns)
 
 
 class Options:

@@ -6,6 +6,7 @@ _ELASTICSEARCH = "search.elasticsearch_clients"
 
 SPEC = ServiceSpec(
     name="search",
+    aliases=("opensearch", "elasticsearch"),
     protocols="OpenSearch",
     service="services.search.main:SearchService",
     config="services.search.config:SearchConfig",
@@ -20,7 +21,9 @@ SPEC = ServiceSpec(
     local_settings=("search.zone",),
     standard_ports=(StandardPort("opensearch", "opensearch", 9200),),
     environment=(
-        EnvironmentVariable("OPENSEARCH_URL", "opensearch", takes_all=False),
+        EnvironmentVariable(
+            "OPENSEARCH_URL", "opensearch", takes_all=False, related=("ELASTIC_CLOUD_ID", "ELASTIC_API_KEY")
+        ),
         EnvironmentVariable("ELASTICSEARCH_URL", "opensearch", takes_all=False, if_setting=_ELASTICSEARCH),
         EnvironmentVariable("OPENSEARCH_CA_CERTS", file="ca"),
     ),
@@ -28,5 +31,6 @@ SPEC = ServiceSpec(
     examples=("curl {opensearch}/_cat/indices",),
     command="load files into search indexes, and query them",
     is_optional=True,
+    real_time_uses="`now` in queries",
     extra_modules=("tantivy", "numpy", "re2"),
 )

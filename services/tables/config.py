@@ -8,8 +8,9 @@ from cluster.aws.config import AwsSection
 from cluster.service.config import ReplicatedConfig, ReplicationSection
 from cluster.spec import AWS_REGION
 from cluster.telemetry.config import AdminSection
-from net.http.address import join_address, split_address
+from net.http.address import split_address
 from services.tables.mirror.definition import MEMORY_BYTES_MAX
+from services.tables.spec import SPEC
 
 BucketName = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]\Z")]
 
@@ -17,13 +18,13 @@ BucketName = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]\Z")
 class TablesSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The [tables] section."""
 
-    listen: str = "127.0.0.1:8180"
+    listen: str = SPEC.default_address("client")
     """host:port on which to listen for gRPC and JSON clients."""
     advertise: str = ""
     """host:port that remote clients use to reach `listen`. Defaults to `listen` if empty."""
-    iceberg_listen: str = "127.0.0.1:8181"
+    iceberg_listen: str = SPEC.default_address("iceberg")
     """host:port on which to listen for clients of the Iceberg REST API."""
-    members: tuple[str, ...] = ("tables-1=127.0.0.1:8183",)
+    members: tuple[str, ...] = SPEC.default_members
     """All members, including this node, as name=host:port of their peer ports. The list must be the same on every
     member: different lists at the first start create incompatible clusters.
     """
@@ -57,14 +58,10 @@ class TablesSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
 class TablesConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The configuration of a process of the tables service."""
 
+    spec = SPEC
+
     node: Annotated[str, Meta(min_length=1)] = "tables-1"
     data_dir: Annotated[str, Meta(min_length=1)] = "data/tables-1"
     admin: AdminSection = AdminSection("127.0.0.1:8182")
     tables: TablesSection = TablesSection()
     aws: AwsSection = AwsSection()
-
-    @property
-    def endpoints(self) -> dict[str, str]:
-        address = self.tables.advertise or self.tables.listen
-        iceberg = join_address(split_address(address)[0], split_address(self.tables.iceberg_listen)[1])
-        return {"tables": address, "iceberg": self.http_scheme + iceberg}

@@ -7,7 +7,6 @@ from cluster.jobs import spawn_job
 from cluster.pb.orrery.tables.v1 import mirrors_pb2, tables_pb2
 from cluster.replica.state import LocalReplicatedState, StateReplica
 from cluster.service import Process
-from cluster.service.features import Features
 from cluster.service.replicated import ReplicatedService
 from net.bearer import as_internal
 from net.http import ClientLimits, HttpClient, HttpLimits, parse_url, with_origin_check
@@ -23,7 +22,7 @@ from services.tables.config import TablesConfig
 from services.tables.files import S3FileStore
 from services.tables.metadata.documents import REQUEST_BYTES_MAX
 from services.tables.metrics import CatalogMetrics
-from services.tables.mirror.definition import EXTENDED_DECODING_FEATURE
+from services.tables.mirror.definition import DECLARED_UNITS_FEATURE
 from services.tables.mirror.supervisor import MirrorSupervisor
 from services.tables.permissions import PERMISSIONS
 from services.tables.purger import purge_directories
@@ -31,7 +30,6 @@ from services.tables.state import CatalogState
 from services.tables.warehouse import BUCKETS_PROPERTY, Warehouse
 
 GROUP = 1
-FEATURES = Features("orrery.tables.v1.Features", "List", (EXTENDED_DECODING_FEATURE,))
 REST_LIMITS = HttpLimits(body_bytes_max=2 * REQUEST_BYTES_MAX, idle_s_max=300.0)
 """Bodies somewhat over the API's limit are read, so that their senders receive an Iceberg error."""
 S3_LIMITS = ClientLimits(connect_s_max=2.0, reply_s_max=10.0)
@@ -41,6 +39,8 @@ class TablesService(ReplicatedService[TablesConfig]):
     """The Iceberg REST catalog."""
 
     name = "tables"
+    features = (DECLARED_UNITS_FEATURE,)
+    established_features = ("extended-mirror-decoding",)
     permissions = PERMISSIONS
 
     def __init__(self, process: Process, config: TablesConfig) -> None:
@@ -73,9 +73,8 @@ class TablesService(ReplicatedService[TablesConfig]):
         )
         TablesApi(self.catalog).register(self._port.server)
         self._access = process.users.access if process.users is not None else None
-        FEATURES.register_rpc(self.internal_port.server)
-        gate = self.create_feature_gate(FEATURES)
-        MirrorsApi(self.catalog, self._access, process.runtime.random, gate.is_supported).register(self._port.server)
+        mirrors = MirrorsApi(self.catalog, self._access, process.runtime.random, self.feature_gate.is_supported)
+        mirrors.register(self._port.server)
         operations = Operations(self.catalog, self._client_defaults(), process.budget)
         rest = RestApi(process.pipeline, self.catalog, operations)
         process.http_port(process.net, section.iceberg_listen, rest, REST_LIMITS, handler=with_origin_check(rest, ()))

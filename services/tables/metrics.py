@@ -7,7 +7,6 @@ from prometheus_client import CollectorRegistry, Gauge
 from cluster.pipeline import ClientProtocol, Operation, Result
 from cluster.pipeline.metrics import MetricAlias, status_label
 
-_DURATION_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 _IRREGULAR_LABELS = {
     "loadNamespaceMetadata": "load_namespace",
     "updateProperties": "update_namespace",
@@ -30,10 +29,6 @@ class CatalogMetrics:
         text = "Iceberg REST requests, by operation and HTTP status."
         registry.register(
             MetricAlias(iceberg, "orrery_tables_requests", text, {**labels, "status": status_label}, created_s=now_s)
-        )
-        text = "Duration of Iceberg REST requests in seconds."
-        registry.register(
-            MetricAlias(iceberg, "orrery_tables_request_seconds", text, labels, _DURATION_BUCKETS_S, created_s=now_s)
         )
         self.namespaces = Gauge("orrery_tables_namespaces", "Number of namespaces.", registry=registry)
         self.entries = Gauge("orrery_tables_entries", "Number of tables and views.", registry=registry)

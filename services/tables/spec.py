@@ -4,6 +4,7 @@ from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, PortSpec, Service
 
 SPEC = ServiceSpec(
     name="tables",
+    aliases=("iceberg",),
     protocols="Iceberg REST",
     service="services.tables.main:TablesService",
     config="services.tables.config:TablesConfig",
@@ -22,11 +23,17 @@ SPEC = ServiceSpec(
     local_settings=("tables.client_s3_endpoint",),
     standard_ports=(StandardPort("iceberg", "iceberg", 8181),),
     environment=(
-        EnvironmentVariable("PYICEBERG_CATALOG__DEFAULT__URI", "iceberg", takes_all=False),
+        EnvironmentVariable(
+            "PYICEBERG_CATALOG__DEFAULT__URI",
+            "iceberg",
+            takes_all=False,
+            related=("PYICEBERG_CATALOG__*", "PYICEBERG_DEFAULT_CATALOG", "PYICEBERG_HOME"),
+        ),
         EnvironmentVariable("PYICEBERG_CATALOG__DEFAULT__TOKEN", is_token=True),
         *AWS_CREDENTIALS,
     ),
     examples=("curl {iceberg}/v1/namespaces",),
     command="list, query and maintain Iceberg tables, and mirror topics to tables",
     is_optional=True,
+    real_time_uses="snapshots and their expiry",
 )

@@ -10,13 +10,14 @@ from net.http.address import split_address
 from services.telemetry.records.config import RetentionSection
 from services.telemetry.rules.config import RulesSection
 from services.telemetry.scrape.config import ScrapeSection
+from services.telemetry.spec import SPEC
 from services.telemetry.tsdb.config import TsdbSection
 
 
 class TelemetrySection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The [telemetry] section."""
 
-    listen: str = "127.0.0.1:4317"
+    listen: str = SPEC.default_address("client")
     """host:port on which to listen for clients. It serves all APIs, over both gRPC and HTTP."""
     advertise: str = ""
     """host:port that remote clients use to reach `listen`. Defaults to `listen` if empty."""
@@ -24,7 +25,7 @@ class TelemetrySection(ReplicationSection, frozen=True, forbid_unknown_fields=Tr
     """An additional host:port that serves the same APIs, for clients that expect OTLP/HTTP on port 4318."""
     query_listen: str = ""
     """An additional host:port that serves the same APIs, for clients that expect Prometheus on port 9090."""
-    members: tuple[str, ...] = ("telemetry-1=127.0.0.1:4319",)
+    members: tuple[str, ...] = SPEC.default_members
     """All members, including this node, as name=host:port of their peer ports. The list must be the same on every
     member: different lists at the first start create incompatible clusters.
     """
@@ -45,6 +46,8 @@ class TelemetrySection(ReplicationSection, frozen=True, forbid_unknown_fields=Tr
 class TelemetryConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The configuration of a telemetry process."""
 
+    spec = SPEC
+
     node: Annotated[str, Meta(min_length=1)] = "telemetry-1"
     data_dir: Annotated[str, Meta(min_length=1)] = "data/telemetry-1"
     admin: AdminSection = AdminSection("127.0.0.1:4320")
@@ -57,5 +60,4 @@ class TelemetryConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True,
 
     @property
     def endpoints(self) -> dict[str, str]:
-        address = self.telemetry.advertise or self.telemetry.listen
-        return {"telemetry": address, **dict.fromkeys(("otlp", "prometheus", "jaeger"), self.http_scheme + address)}
+        return self.endpoints_of("client")

@@ -26,7 +26,6 @@ from services.telemetry.api.rules import RulesApi
 from services.telemetry.api.targets import TargetsApi
 from services.telemetry.config import TelemetryConfig
 from services.telemetry.drops import DropCounters
-from services.telemetry.features import FEATURES, FeatureSupport
 from services.telemetry.permissions import PERMISSIONS
 from services.telemetry.promql import Engine
 from services.telemetry.records.state import BatchStoreState
@@ -59,6 +58,7 @@ class TelemetryService(ShardedService[TelemetryConfig]):
     """The service that stores and queries traces, logs and metrics, and evaluates rules."""
 
     name = "telemetry"
+    established_features = ("otlp-series-owners", "native-histograms", "rule-templates")
     permissions = PERMISSIONS
 
     def __init__(self, process: Process, config: TelemetryConfig) -> None:
@@ -91,8 +91,6 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         await super().open()
         rules = await self.replicate(RULES_GROUP, RulesState())
         assert isinstance(rules, LocalReplicatedState), "every member has a replica"
-        self._supports = FeatureSupport(self.process.runtime.clock, self.create_feature_gate(FEATURES))
-        FEATURES.register_rpc(self.internal_port.server)
         await self._open_metrics()
         self._open_rules(rules.shards[0], catalog)
         await self._open_traces_and_logs()
@@ -122,7 +120,6 @@ class TelemetryService(ShardedService[TelemetryConfig]):
             registry=self.process.metrics,
             update_clock=self.retention_clock.resync_if_clock_jumped,
             drops=self.drops,
-            supports=self._supports,
         )
         self.otlp_stores["metrics"] = self.tsdb.ingest_otlp
         self.engine = Engine(self.tsdb, clock)
@@ -155,7 +152,7 @@ class TelemetryService(ShardedService[TelemetryConfig]):
             external_url=self.config.endpoints["prometheus"],
             registry=self.process.metrics,
         )
-        api = RulesApi(self.rules, self._supports)
+        api = RulesApi(self.rules)
         api.add_routes(self.rest)
         for port in self.client_ports:
             api.register(port.server)

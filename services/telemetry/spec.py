@@ -2,8 +2,15 @@
 
 from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec, StandardPort
 
+_EXPORTER_VARIABLES = tuple(
+    f"OTEL_EXPORTER_OTLP_{signal}{name}"
+    for signal in ("", "TRACES_", "METRICS_", "LOGS_")
+    for name in ("ENDPOINT", "HEADERS")
+)
+
 SPEC = ServiceSpec(
     name="telemetry",
+    aliases=("otlp", "prometheus", "jaeger"),
     protocols="OTLP, PromQL",
     service="services.telemetry.main:TelemetryService",
     config="services.telemetry.config:TelemetryConfig",
@@ -25,7 +32,7 @@ SPEC = ServiceSpec(
         StandardPort("jaeger", "jaeger"),
     ),
     environment=(
-        EnvironmentVariable("OTEL_EXPORTER_OTLP_ENDPOINT", "otlp", takes_all=False),
+        EnvironmentVariable("OTEL_EXPORTER_OTLP_ENDPOINT", "otlp", takes_all=False, related=_EXPORTER_VARIABLES),
         EnvironmentVariable("OTEL_EXPORTER_OTLP_CERTIFICATE", file="ca"),
         EnvironmentVariable("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", file="certificate"),
         EnvironmentVariable("OTEL_EXPORTER_OTLP_CLIENT_KEY", file="key"),
@@ -35,5 +42,7 @@ SPEC = ServiceSpec(
     examples=("curl {jaeger}/api/services",),
     command="search traces and logs, and manage rules and alerts",
     is_optional=True,
+    observes_others=True,
+    real_time_uses="samples, rules and retention",
     extra_modules=("numpy", "opentelemetry.proto", "promql_parser", "re2", "yaml"),
 )

@@ -238,8 +238,6 @@ class LsmEngine(EngineCore):
         ):
             yield EngineMetric(f"lsm_{name}", text, value, is_counter=True)
 
-    measures = metrics  # The name in earlier releases.
-
 
 async def _contains_files(disk: Disk, path: str) -> bool:
     """Returns whether `path` is a file, or a directory with a file at any depth."""

@@ -6,11 +6,13 @@ import time
 
 import pytest
 
-from services.postgres.server.installation import DATA, HOME, INITIAL_DATA, find_installation
+from cluster.external.directory import DATA, HOME, INITIAL_DATA
+from services.postgres.server.installation import find_installation
 from tests.chaos.postgres_cluster import MEMBERS, Writer, switch_over
 from tests.chaos.postgres_cluster import cluster as cluster
 from tests.chaos.postgres_cluster import shared as shared
 from tests.conformance.clusters import NODES, ClusterFailed, wait_for
+from tests.conformance.postgres.slow_shutdown import stop_slowly
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -280,3 +282,29 @@ def test_a_recovery_of_kv_from_a_member_that_missed_a_failover_loses_no_commit(c
         cluster.command("recover", survivor, "--yes")
         cluster.command("start", former, "--wait", "90")
         assert cluster.wait_for_members() != former
+
+
+def test_unlogged_tables_survive_a_clean_stop_of_all_members(cluster):
+    cluster.wait_for_members()
+    cluster.sql("CREATE UNLOGGED TABLE staging AS SELECT 7")
+    with Writer(cluster).running() as writer:
+        for is_slow in (False, True):
+            primary = cluster.wait_for_members()
+            if is_slow:
+                stop_slowly(cluster, cluster.url, cluster.folder)
+            else:
+                cluster.command("down")
+            cluster.command("up", "--detach")
+            assert cluster.wait_for_members() == primary
+            assert cluster.sql("TABLE staging") == [7]
+        switch_over(cluster, writer)
+    assert cluster.sql("TABLE staging") == []
+    cluster.sql("DROP TABLE staging")
+
+
+def test_the_servers_own_connections_do_not_have_a_members_name(cluster):
+    cluster.wait_for_members()
+    cluster.sql("CREATE EXTENSION dblink")
+    names = cluster.sql("SELECT * FROM dblink('dbname=postgres', 'SHOW application_name') AS result (name text)")
+    cluster.sql("DROP EXTENSION dblink")
+    assert not set(names) & set(MEMBERS)

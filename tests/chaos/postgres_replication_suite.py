@@ -24,7 +24,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from services.postgres.server.installation import DATA, find_installation
+from cluster.external.directory import DATA
+from services.postgres.server.installation import find_installation
 from tests.chaos.postgres_cluster import HANDOVER_S_MAX, MEMBERS, PostgresCluster, Writer, switch_over
 from tests.chaos.postgres_cluster import cluster as cluster
 from tests.chaos.postgres_cluster import shared as shared

@@ -14,8 +14,9 @@ from contextlib import closing
 import asyncpg
 import pytest
 
+from cluster.external.directory import DATA
 from services.postgres.replication.settings import DATABASE, ROLE
-from services.postgres.server.installation import DATA, find_installation
+from services.postgres.server.installation import find_installation
 from tests.chaos.postgres_cluster import MEMBERS, PostgresCluster, Writer, switch_over
 from tests.conformance.clusters import ClusterFailed, wait_for
 
@@ -134,7 +135,9 @@ def test_formats_and_encodings_do_not_stop_the_members(tmp_path):
         "transform_null_equals=on,client_encoding=SQL_ASCII"
     )
     initdb = "postgres.initdb_options=--encoding=SQL_ASCII,--locale=C"
-    with closing(PostgresCluster(tmp_path, "--set", initdb, "--set", f"postgres.parameters={parameters}")) as cluster:
+    with closing(
+        PostgresCluster(tmp_path / "old", "--set", initdb, "--set", f"postgres.parameters={parameters}")
+    ) as cluster:
         with Writer(cluster).running() as writer:
             switch_over(cluster, writer)
         cluster.wait_for_members()

@@ -105,7 +105,7 @@ def test_rolling_restart(cluster: OrreryCluster, traffic: Traffic) -> None:
     assert_history_valid(traffic)
 
 
-@pytest.mark.parametrize("loss", ["disk", "connection"])
+@pytest.mark.parametrize("loss", ["disk", pytest.param("connection", marks=pytest.mark.rotating)])
 def test_lagging_broker_copies_missing_segments(cluster: OrreryCluster, traffic: Traffic, loss: str) -> None:
     """A broker that lost its disk or missed many writes catches up, then becomes the only up-to-date replica."""
     lacking, second, third = BROKERS

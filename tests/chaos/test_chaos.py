@@ -85,6 +85,7 @@ async def test_survives_kill_of_all_members(orrery: Cluster, tmp_path: Path) -> 
     assert unserved_s < GAP_SECONDS_MAX + START_SECONDS_MAX
 
 
+@pytest.mark.rotating
 async def test_survives_leader_pause(orrery: Cluster, tmp_path: Path) -> None:
     unserved_s = await run_with_fault(orrery, pause_the_leader, tmp_path / "history.jsonl")
     assert unserved_s < GAP_SECONDS_MAX + 1.0, "the members' own timeouts, and a client's deadline before it moves"
@@ -95,6 +96,7 @@ async def test_survives_leader_partition(orrery: Cluster, tmp_path: Path) -> Non
     assert unserved_s < GAP_SECONDS_MAX + 1.0, "as when it is paused"
 
 
+@pytest.mark.rotating
 async def test_rolling_restart(orrery: Cluster, tmp_path: Path) -> None:
     unserved_s = await run_with_fault(orrery, restart_one_by_one, tmp_path / "history.jsonl")
     assert unserved_s < GAP_SECONDS_MAX

@@ -24,6 +24,7 @@ def chaos(directory: Path, *arguments: str) -> tuple[int, dict[str, Any]]:
     return done.returncode, json.loads(done.stdout)
 
 
+@pytest.mark.rotating
 def test_existing_cluster_passes_and_is_left_healthy(tmp_path: Path) -> None:
     """Runs all services under faults that no other whole-cluster test covers."""
     cluster = OrreryCluster(tmp_path / "orrery", services="lock,registry,broker,objects")
@@ -36,8 +37,6 @@ def test_existing_cluster_passes_and_is_left_healthy(tmp_path: Path) -> None:
         assert set(report["restored"]) == set(report["services"])
         assert all(row["state"] == "running" for row in cluster.status())
         assert not any(row["faults"]["paused"] or row["faults"]["cut_to"] for row in cluster.status())
-        groups = json.loads(cluster.command("broker", "group", "list", "--json"))
-        assert [group for group in groups if group["type"] != "Classic"] == [], "release 0.5 cannot read these groups"
     finally:
         cluster.close()
 
@@ -47,6 +46,7 @@ def test_loss_of_acknowledged_data_is_detected(tmp_path: Path) -> None:
     assert (code, report["verdict"]) == (1, "no"), report
 
 
+@pytest.mark.rotating
 def test_cache_with_delegated_shards_passes(tmp_path: Path) -> None:
     cluster = OrreryCluster(tmp_path, services="cache", options=["--set", "cache.lend_at=1"])
     try:

@@ -112,6 +112,7 @@ def find_node_failures(cluster: OrreryCluster, clients: Clients, pids: dict[str,
     return failures
 
 
+@pytest.mark.rotating
 @pytest.mark.timeout(1200)
 def test_largest_inputs_survive_background_work_and_a_restart(tmp_path, monkeypatch):
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")

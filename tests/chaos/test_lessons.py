@@ -17,6 +17,8 @@ orrery kill kv
 etcdctl --command-timeout 30s put after kill
 """
 
+pytestmark = pytest.mark.rotating
+
 
 @pytest.mark.timeout(400)
 def test_raft_and_lsm_solutions_survive_faults(tmp_path: Path) -> None:

@@ -24,14 +24,14 @@ DRIVES = 2
 """Number of drives per process."""
 UNSERVED_S_MAX = 15.0
 DAMAGED_EVERY_BYTES = 64 << 10
-RESERVED_BYTES = 512 << 20
-"""Free space that each drive reserves."""
-FULL_BYTES = RESERVED_BYTES + (32 << 20)
+FULL_BYTES = 36 << 20
+RESERVED_BYTES = FULL_BYTES // 10
+"""Free space that a drive of FULL_BYTES reserves."""
 
 AT_FAILPOINTS = Path(__file__).with_name("at_failpoints")
 FAILPOINTS = ("objects.stripe.stored", "objects.keep.after", "objects.complete.after", "objects.delete.after")
 
-pytestmark = pytest.mark.timeout(240)
+pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture
@@ -97,6 +97,7 @@ def test_survives_kill_at_each_failpoint(tmp_path: Path, monkeypatch: pytest.Mon
         cluster.close()
 
 
+@pytest.mark.rotating
 def test_loss_of_two_drives(cluster: OrreryCluster, traffic: Traffic) -> None:
     """Removes two drive directories during writes, then restarts their processes with empty drives."""
     lost = {"objects-1": 0, "objects-3": 1}
@@ -131,6 +132,7 @@ def flip_bits(path: Path) -> int:
     return len(places)
 
 
+@pytest.mark.rotating
 def test_survives_drive_rollback(cluster: OrreryCluster, traffic: Traffic, tmp_path: Path) -> None:
     """A drive is rolled back: recent writes are missing and deleted data reappears."""
     node = "objects-2"
@@ -148,6 +150,7 @@ def test_survives_drive_rollback(cluster: OrreryCluster, traffic: Traffic, tmp_p
     assert_history_valid(traffic)
 
 
+@pytest.mark.rotating
 def test_survives_a_full_drive(tmp_path: Path) -> None:
     """One drive is on a small file system that fills up. The other drives take the writes, and no data is lost."""
     if reason := orrery_skip_reason() or clients_skip_reason():

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from tests.chaos.postgres_cluster import PostgresCluster, Writer
-from tests.conformance.clusters import NODES
+from tests.conformance.clusters import NODES, wait_for
 from tests.conformance.postgres.test_isolation_example import EXPECTED, run_example
 
 FAILOVER_S_MAX = 30.0 if os.environ.get("STRICT") else 50.0
@@ -30,8 +30,10 @@ def test_commits_survive_failures_of_the_primary_and_of_kv(tmp_path):
         errors = writer.errors
         cluster.kill_processes(*NODES)
         writer.seconds_to_commit(time.monotonic() + OUTAGE_S)
+        log = tmp_path / "logs" / f"{primary}.log"
+        wait_for("Patroni is in failsafe mode", lambda: "failsafe mode is enabled" in log.read_text(), 60)
+        writer.seconds_to_commit(time.monotonic())
         assert writer.errors == errors
-        assert "failsafe mode is enabled" in (tmp_path / "logs" / f"{primary}.log").read_text()
         cluster.start(*NODES)
 
         for fault, repair in (("partition", "heal"), ("pause", "resume"), ("kill", "")):

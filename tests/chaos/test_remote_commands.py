@@ -14,7 +14,7 @@ from plugin.local.state import ClusterDirectory
 from tests.conformance.clusters import ORRERY, OrreryCluster, addresses, orrery_skip_reason, wait_for
 from tests.unit.free_ports import free_block
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.rotating, pytest.mark.timeout(400)]
 WAIT_S_MAX = 60
 
 

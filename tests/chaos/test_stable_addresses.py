@@ -3,8 +3,8 @@
 The test prints how long each recovery took. STRICT=1 also requires 5 seconds, which needs an otherwise idle machine.
 """
 
+import json
 import os
-import shlex
 import shutil
 import subprocess
 from contextlib import closing
@@ -18,6 +18,8 @@ from tests.conformance.clusters import OrreryCluster
 SERVICES = ("cache", "objects", "registry", "gateway")
 RECOVERY_S_MAX = 5.0
 
+pytestmark = pytest.mark.rotating
+
 
 @pytest.mark.timeout(600)
 def test_clients_recover_from_the_loss_of_each_node(tmp_path):
@@ -26,7 +28,7 @@ def test_clients_recover_from_the_loss_of_each_node(tmp_path):
     if not shutil.which("curl") or not shutil.which("dig"):
         pytest.skip("curl or dig not found: apt-get install curl bind9-dnsutils")
     with closing(OrreryCluster(tmp_path, services=",".join(SERVICES))) as cluster:
-        variables = dict(shlex.split(line)[1].split("=", 1) for line in cluster.command("env").splitlines())
+        variables = json.loads(cluster.command("env", "--json"))
         with subprocess.Popen(
             [PYTHON, Path(__file__).with_name("stable_addresses_client.py")],
             env={"PATH": os.environ["PATH"], "AWS_EC2_METADATA_DISABLED": "true", **variables},

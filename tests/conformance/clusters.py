@@ -31,6 +31,8 @@ START_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 30.0
 
 ORRERY = Path(sys.executable).parent / "orrery"
+CLUSTER_ORRERY = Path(os.environ.get("CLUSTER_ORRERY") or ORRERY)
+"""The executable of an `OrreryCluster`. `make conformance` selects that of the installed wheel."""
 
 
 class ClusterFailed(Exception):
@@ -196,7 +198,7 @@ class OrreryCluster:
         name: str = "orrery",
         services: str = "kv",
         options: Sequence[str] = (),
-        orrery: Path = ORRERY,
+        orrery: Path = CLUSTER_ORRERY,
         later_services: str = "",
     ) -> None:
         """Passes `options` to `orrery up`. `orrery` is the executable, which may belong to another checkout.

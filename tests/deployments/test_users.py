@@ -64,9 +64,9 @@ def check_logins(cluster: LocalContainers, nodes: list[str]) -> None:
         return all(f'"{name}"' in picture for name in nodes)
 
     wait_for("the console accepts the password", log_in, WAIT_S, 0.5)
-    assert send(f"{console}/picture").status == send(f"{console}/views/kv/0").status == 401
+    assert send(f"{console}/picture").status == send(f"{console}/views/registry/0").status == 401
     wait_for("the console shows all nodes", shows_all_nodes, WAIT_S, 0.5)
-    wait_for("the console reads kv", partial(succeeds, f"{console}/views/kv/0", cookie), WAIT_S, 0.5)
+    wait_for("the console reads the registry", partial(succeeds, f"{console}/views/registry/0", cookie), WAIT_S, 0.5)
     status = ("status", "--registry", "registry-1:8500")
     wait_for("commands find the token", lambda: cluster.run("kv-1", *status).returncode == 0, WAIT_S, 0.5)
 

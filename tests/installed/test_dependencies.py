@@ -88,6 +88,7 @@ def build_wheel(project, python, folder):
     return wheel
 
 
+@pytest.mark.rotating
 def test_a_wheel_from_current_tools_runs_with_the_lowest_declared_versions(tmp_path):
     python, install = create_environment(tmp_path / "venv")
     orrery = python.with_name("orrery")
@@ -101,16 +102,17 @@ def test_a_wheel_from_current_tools_runs_with_the_lowest_declared_versions(tmp_p
     run(orrery, "up", "--detach", "--profile", "small", "--port-base", "auto", "--services", services, cwd=tmp_path)
     try:
         # This runs and checks each service's workload.
-        run(orrery, "chaos", "--faults", "pause", "--duration", "3", "--hold", "1", cwd=tmp_path)
+        options = ("--data-dir", ".orrery", "--faults", "pause", "--duration", "3", "--hold", "1")
+        run(orrery, "chaos", *options, cwd=tmp_path)
         run(orrery, "backup", "repository", cwd=tmp_path)
         run(orrery, "backup", "verify", "repository", cwd=tmp_path)
         check_the_client_package(tmp_path, json.loads(run(orrery, "env", "--json", cwd=tmp_path)))
         for service, requirements in extras.items():
             install(*requirements)
-            if SERVICES[service].runs_external_server:
+            if SERVICES[service].is_self_contained_alone:
                 continue  # It uses its extra only with several members.
             run(orrery, "up", "--detach", "--services", service, cwd=tmp_path)
-            run(orrery, "chaos", service, "--faults", "pause", "--duration", "3", "--hold", "1", cwd=tmp_path)
+            run(orrery, "chaos", service, *options, cwd=tmp_path)
         assert "structures" in run(python, "-c", IMPORT_EVERYTHING, cwd=tmp_path)
     finally:
         run(orrery, "down", cwd=tmp_path)

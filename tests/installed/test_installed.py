@@ -14,6 +14,7 @@ HERE = Path(__file__).parent
 PIP = ("-m", "pip", "--disable-pip-version-check", "--quiet")
 
 pytestmark = [
+    pytest.mark.rotating,
     pytest.mark.skipif(
         not shutil.which("micromamba"), reason="micromamba not found: conda-forge's Python is not tested"
     ),

@@ -153,6 +153,7 @@ def test_pytest_djangos_database_and_a_default_pool_of_sqlalchemy_survive_a_rese
     assert "10 passed" in run(*command, cwd=tmp_path, ORRERY_COMMAND=str(orrery))
 
 
+@pytest.mark.rotating
 @pytest.mark.skipif(not shutil.which("micromamba"), reason="micromamba not found: Python 3.8 is not tested")
 def test_the_oldest_python_and_pytest_work(tmp_path, tool_path, wheel):
     conda = tmp_path / "conda"
@@ -165,6 +166,7 @@ def test_the_oldest_python_and_pytest_work(tmp_path, tool_path, wheel):
     assert "'orrery' was not found. Install it with `uv tool install" in output
 
 
+@pytest.mark.rotating
 def test_both_packages_share_an_environment_with_aioboto3(tmp_path, tool_path, wheel, git_url):
     python = create_environment(tmp_path / "venv", git_url, wheel, "aioboto3>=15.5", "s3fs", "arq")
     project = tmp_path / "project"

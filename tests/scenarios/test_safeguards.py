@@ -17,6 +17,7 @@ SEEDS_TO_TRY = 12
 """Number of seeds to try, starting at the known one, because unrelated changes can alter every run."""
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("proof", load_mutation_tests(), ids=lambda proof: f"{proof.safeguard}-{proof.scenario}")
 def test_seed_fails_only_with_safeguard_disabled(proof: MutationTest) -> None:
     found = find_seed_catching_mutation(proof, range(proof.seed, proof.seed + SEEDS_TO_TRY), proven=SEEDS)

@@ -13,10 +13,11 @@ from lab.sim.single_run import run_seed
 
 FIRST, LAST = map(int, os.environ.get("SEEDS", "1..4").split(".."))
 SEEDS = range(FIRST, LAST + 1)
+MARKS = {"objects-placement": pytest.mark.rotating}
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.parametrize("scenario", [pytest.param(name, marks=MARKS.get(name, ())) for name in SCENARIOS])
 def test_scenario_passes_its_checkers(scenario: str, seed: int) -> None:
     result = run_seed(scenario, seed)
     assert result.passed, f"{result.failure}\n{result.replay_command}"

@@ -48,7 +48,8 @@ def explore(shop, arguments="", **variables):
     process = start(shop, f"orrery explore --races --json -- pytest {arguments}", **variables)
     result = json.loads(process.communicate()[0])
     print(f"{result['runs']} reruns and {len(result['findings'])} findings in {time.monotonic() - started_s:.0f} s")
-    assert process.returncode == bool(result["findings"])
+    code_without_findings = 0 if result["complete"] else 3
+    assert process.returncode == (1 if result["findings"] else code_without_findings)
     assert result["runs"]
     assert not result["unexplored"]
     assert not result["failing_tests"]

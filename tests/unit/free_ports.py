@@ -11,9 +11,10 @@ from collections.abc import Iterable
 
 BLOCK = 250
 """Number of ports in a local cluster's block."""
-_CLUSTER_PORTS = range(12_000, 20_000)
+_CLUSTER_PORTS = range(12_000, 24_000)
+"""A test can need two spans. Each of three workers has four, because a temporary cluster may take any free ports."""
 _CLUSTER_SPAN = 1000
-_PORTS = range(20_000, 32_000)
+_PORTS = range(24_000, 32_000)
 
 _worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 _workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))

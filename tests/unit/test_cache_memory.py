@@ -12,7 +12,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from net.http.message import Headers
 from net.s3.signature import CredentialScope
-from services.cache import glob
+from services.cache.algorithms import glob
 from services.cache.values.stream import _pack_block
 from services.documents.expressions.parser import parse_update
 from services.gateway.proxy.heads import RequestHead
@@ -65,7 +65,7 @@ CASES = {
     "net.rpc.transcoding.headers.parse_call_parameters": (200, lambda n: [Headers([("x", text(n))]), ""]),
     "services.broker.api.sqs.denials.has_denial": (400, lambda n: [json.dumps({"Id": text(n)})]),
     "services.broker.topics.settings._parse_settings": (400, lambda n: [(("compression.type", text(n)),)]),
-    "services.cache.glob.matcher": (10, lambda n: [text(n, 300_000).encode()]),
+    "services.cache.algorithms.glob.matcher": (10, lambda n: [text(n, 300_000).encode()]),
     "services.cache.values.stream._unpack_block": (20, lambda n: [_pack_block([n], [[b"ab"] * 60_000])]),
     "services.documents.expressions.parser.parse_update": (130, lambda n: [f"SET n{n}=b" + ",a=b" * 1000]),
     "services.documents.expressions.parser.parse_projection": (130, lambda n: [f"n{n}" + ",a" * 2000]),

@@ -16,7 +16,7 @@ def test_a_block_is_skipped_if_a_port_of_an_optional_service_is_taken(
     monkeypatch.setattr(free_ports, "OWN_CLUSTER_PORTS", range(12_000, 20_000))
     monkeypatch.setattr(free_ports, "_blocks", iter([12_000, 19_750, 13_000]))
     monkeypatch.setattr(free_ports, "_is_free", lambda port: port != taken)
-    # The ports of telemetry in the second block would lie in the range of `free_port`.
+    # The ports of telemetry in the second block would lie outside the worker's share.
     assert free_ports.free_block(port_offsets(services)) == 13_000
 
 

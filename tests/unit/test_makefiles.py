@@ -18,20 +18,6 @@ from tests.documented_commands import MAKEFILES
 
 ROOT = Path(__file__).parents[2]
 
-RELEASED_TARGETS = """
-    analytics-airflow analytics-engines analytics-flink analytics-ingest analytics-orders analytics-spark
-    analytics-tests aws-sdk-tests base-image bench bench-broker bench-cache bench-documents bench-fixture bench-gateway
-    bench-gateway-faults bench-idle bench-kv bench-kv-latency bench-lock bench-objects bench-page bench-peers
-    bench-registry bench-registry-dns bench-replica bench-rpc bench-scheduler bench-search bench-smoke bench-sqs
-    bench-storage bench-tables bench-tables-mirror bench-telemetry bench-users cache-programs chaos ci clean clients
-    compose-file compose-test conformance dashboards deployments-test down dynalite-peer dynamodb-tests elasticmq-peer
-    example format gateway-restarts help iceberg-peer iceberg-tests image installed jaeger-peer kafka-peer
-    kubernetes-files lint lock opensearch-peer peers programs proto pynamodb-tests s3-tests scheduler-operations
-    search-peer search-tests seaweedfs-peer settings-page setup sim sim-determinism sim-safeguards soak-storage
-    sqs-celery sqs-tests tables-mirror-chaos tables-operations test types up upgrade wheels
-"""
-"""The targets of earlier releases, which scripts may call."""
-
 
 class Checkout:
     """A fresh checkout without a virtual environment."""
@@ -89,12 +75,6 @@ def test_recipes_delete_only_generated_files_and_do_not_expand_the_path(checkout
     assert [path for path in deleted if not generated.fullmatch(path)] == []
 
 
-@pytest.mark.slow
-def test_every_released_target_has_commands(checkout):
-    for target in RELEASED_TARGETS.split():
-        assert "Nothing to be done" not in checkout.commands(target), target
-
-
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
@@ -102,7 +82,6 @@ def test_every_released_target_has_commands(checkout):
         ("setup PYTHON=python3.13", "python3.13 -m venv .venv"),
         ("test WORKERS=1", "--numprocesses 0"),
         ("sim SEEDS=5..6", "SEEDS=5..6 "),
-        ("upgrade FROM=abc", "UPGRADE_FROM=abc "),
         ("cache-programs CACHE_PROGRAMS=rq DURATION_S=7", "CACHE_PROGRAMS=rq PROGRAMS_S=7 "),
         ("compose-test BASE=a IMAGE=b", "ORRERY_IMAGE=b ORRERY_BASE=a "),
         ("bench ONLY=kv", "bench.figures kv"),

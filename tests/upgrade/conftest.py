@@ -1,13 +1,8 @@
-"""Fixture for the old releases that the tests upgrade from."""
-
-import os
+"""Fixture for the previous release, which the tests upgrade from."""
 
 import pytest
 
-from tests.upgrade.release import DEFAULT_RELEASES, Release, make_release, release_skip_reason
-
-SELECTED = os.environ.get("UPGRADE_FROM")
-"""The number or commit in `make upgrade FROM=...`, which replaces the default releases."""
+from tests.upgrade.release import PREVIOUS, Release, make_release, release_skip_reason
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -16,9 +11,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("filterwarnings", "default:unclosed <socket.socket:ResourceWarning")
 
 
-@pytest.fixture(scope="module", params=[SELECTED] if SELECTED else DEFAULT_RELEASES)
-def release(request: pytest.FixtureRequest) -> Release:
-    if reason := release_skip_reason(request.param):
-        # A mistyped name must not pass as a run without failures.
-        (pytest.fail if SELECTED else pytest.skip)(reason)
-    return make_release(request.param)
+@pytest.fixture(scope="session")
+def release() -> Release:
+    if reason := release_skip_reason(PREVIOUS):
+        pytest.skip(reason)
+    return make_release(PREVIOUS)

@@ -15,8 +15,8 @@ from botocore.exceptions import ClientError
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from tests.conformance.cache.servers import Connection
 from tests.conformance.clusters import OrreryCluster
-from tests.upgrade.test_cache import Connection
 
 NAME = "ann"
 ALLOWED_PREFIX = "open"
@@ -152,8 +152,9 @@ class LimitedUser:
         return ALLOWED
 
     def _set_key(self, url: str, name: str) -> str:
-        with closing(Connection(url)) as connection:
-            replies = connection.pipeline(("AUTH", NAME, self._credentials["password"]), ("SET", name, "value"))
+        connection = Connection(int(url.rpartition(":")[2]))
+        with connection.socket:
+            replies = [connection("AUTH", NAME, self._credentials["password"]), connection("SET", name, "value")]
         if replies == [b"OK", b"OK"]:
             return ALLOWED
         return DENIED if replies[0] == b"OK" and str(replies[1]).startswith("NOPERM") else str(replies)

@@ -20,12 +20,11 @@ COMMITS = {
     "0.3": "22bb1ed0681ebb875b6fe72cef93dbc770479114",
     "0.4": "dcfef0c4b98b8a50db77422870f5465bd2b13e23",
     "0.5": "d3460e7620da6c84bbc1dbfe40521963c71cbeb4",
+    "0.6": "61fb4c587efa26ac479e0d6a2ed9ace92ade9384",
 }
 """The commit of each release, as in docs/upgrading.md."""
-DEFAULT_RELEASES = ("0.2", "0.4", "0.5")
-"""The releases that the tests upgrade from by default: the oldest that allows a rolling upgrade, and the two newest."""
-CACHE_RELEASE = "0.3"
-"""The first release that has the cache."""
+PREVIOUS = "0.6"
+"""The release from which a rolling upgrade works."""
 LAUNCHER = '#!/bin/sh\nunset PYTHONPATH\nexec {command} "$@"\n'
 """The release's `orrery` executable. With PYTHONPATH, it and its nodes could import the current code."""
 LOCK = "requirements/dev.lock"
@@ -54,7 +53,7 @@ class Release:
 
     @property
     def version(self) -> str:
-        """The version that the release reports, which is 0.1.0 up to release 0.4."""
+        """The version that the release reports."""
         return str(tomllib.loads((self.root / "pyproject.toml").read_text())["project"]["version"])
 
     @property
@@ -62,25 +61,11 @@ class Release:
         """The names of the release's services that `--services all` starts."""
         return [name for name in all_services() if (self.root / "services" / name).is_dir()]
 
-    @property
-    def has_users(self) -> bool:
-        """Whether the release supports `--users`, as 0.4 and later do."""
-        return (self.root / "cluster/users").is_dir()
 
-    @property
-    def has_sqs(self) -> bool:
-        """Whether the release's broker has the SQS API, as in 0.4 and later."""
-        return (self.root / "services/broker/api/sqs").is_dir()
-
-    @property
-    def has_postgres(self) -> bool:
-        """Whether the release can run PostgreSQL, as 0.5 and later can."""
-        return (self.root / "services/postgres").is_dir()
-
-    @property
-    def has_search_format_2(self) -> bool:
-        """Whether the release creates indexes in the second format, as 0.5 and later do."""
-        return self.version != "0.1.0"
+def is_at_least(release: str, first: str) -> bool:
+    """Returns whether `release` is the release `first` or a later one."""
+    names = list(COMMITS)
+    return names.index(release) >= names.index(first)
 
 
 def release_skip_reason(name: str) -> str | None:
@@ -157,5 +142,4 @@ def _requirements(root: Path) -> dict[str, str]:
 
 
 if __name__ == "__main__":
-    for each in (*DEFAULT_RELEASES, CACHE_RELEASE):
-        print(release_skip_reason(each) or make_release(each).root)
+    print(release_skip_reason(PREVIOUS) or make_release(PREVIOUS).root)

@@ -1,10 +1,9 @@
-"""Runs the examples, documented commands and client tests of releases against today's code: `make release-programs`.
+"""Runs the examples, documented commands and client tests of the previous release against today's code.
 
-Each release's own tests run in a checkout of that release, in which the `orrery` command and the client library are
-today's. Its sample projects run with today's pytest plugin. Other arguments are passed to pytest.
+The release's own tests run in a checkout of that release, in which the `orrery` command and the client library are
+today's. Its sample projects run with today's pytest plugin. `make release-programs` passes its arguments to pytest.
 """
 
-import argparse
 import os
 import shutil
 import subprocess
@@ -15,9 +14,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.conformance.clusters import ORRERY
-from tests.upgrade.release import COMMITS, ROOT, Release, build_release, release_skip_reason
+from tests.upgrade.release import COMMITS, PREVIOUS, ROOT, Release, build_release, release_skip_reason
 
-RELEASES = ("0.4", "0.5")
 CONFORMANCE_TESTS = (
     # Examples and documented commands.
     *("examples", "systems", "tutorial", "backup", "postgres/test_isolation_example.py", "postgres/test_project.py"),
@@ -37,22 +35,16 @@ CONFORMANCE_TESTS = (
     *("telemetry/test_exporters.py", "telemetry/test_traces_and_logs.py", "users", "secure"),
     *("aws_endpoint", "dev_mode", "notifications", "postgres/test_drivers.py", "search/clients_suite.py"),
 )
-"""Paths under `tests/conformance`. A release runs those that it has."""
-OUTDATED_TESTS = {
-    "0.4": (
-        # It expects the words of an error message.
-        "tests/conformance/backup/test_backup_commands.py::test_last_backup_metric_survives_restart",
-        # It sends malformed requests without permission, and expects status 403 instead of 400.
-        "tests/conformance/users/test_s3.py::test_every_operation_denies_clients_without_grants",
-    ),
-    "0.5": (
-        # It expects that ListIdentities omits an identity that it has created.
-        "tests/conformance/notifications/test_ses.py::test_every_identity_is_verified",
-        # It uses ListTemplates as an operation that is not implemented.
-        "tests/conformance/notifications/test_ses.py::test_errors_are_in_the_format_of_each_version",
-    ),
-}
-"""The tests that pin an error or a wrong result. The next release has each of them with other expectations."""
+"""Paths under `tests/conformance`."""
+OUTDATED_TESTS = (
+    # It backs up a cluster into its own object store.
+    "tests/conformance/backup/test_backup_commands.py::test_backup_excludes_repository_stored_in_same_cluster",
+    # It expects that `orrery env` warns about a variable instead of withholding it.
+    "tests/conformance/postgres/test_project.py::test_the_remedy_for_an_overridden_test_database_also_clears_the_shell",
+    # It reads the list of keys in the console's sidebar.
+    "tests/conformance/users/test_console_and_telemetry.py::test_console_follows_grants",
+)
+"""The tests of a behavior that CHANGELOG.md lists as changed."""
 APPLICATION_TESTS = ("test_cart.py", "test_crawler.py", "test_notes.py", "test_systems.py", "test_thumbnails.py")
 """The tests of the example applications, under `tests/programs`."""
 PYTEST = (sys.executable, "-m", "pytest", "-q")
@@ -75,10 +67,9 @@ if __name__ == "__main__":
 """Replaces the release's `orrery/main.py`, which its executable and some of its tests run."""
 
 
-def prepare(name: str) -> Release:
+def prepare() -> Release:
     """Returns a checkout of the release that runs today's command and client library."""
-    commit = COMMITS.get(name, name)
-    release = build_release(commit, ROOT / "build" / "release-programs" / commit[:8])
+    release = build_release(COMMITS[PREVIOUS], ROOT / "build" / "release-programs")
     (release.root / "orrery/main.py").write_text(FORWARDER.format(command=str(ORRERY)))
     release.orrery.unlink()
     release.orrery.symlink_to(ORRERY)
@@ -89,8 +80,8 @@ def prepare(name: str) -> Release:
 
 
 def run_own_tests(release: Release, folder: str, names: tuple[str, ...], options: list[str]) -> bool:
-    """Runs those of the named tests that the release has, and returns whether they pass."""
-    paths = [Path(folder, name) for name in names if (release.root / folder / name).exists()]
+    """Runs the named tests of the release, and returns whether they pass."""
+    paths = [Path(folder, name) for name in names]
     command = [release.python, "-m", "pytest", "-q", "--timeout", "400", "--numprocesses", "2", *options, *paths]
     return subprocess.run(command, cwd=release.root, env=release.environment, check=False).returncode == 0
 
@@ -104,37 +95,24 @@ def run_sample_project(project: Path, command: Sequence[str | Path]) -> bool:
         return subprocess.run(command, cwd=copy, env=environment, check=False).returncode == 0
 
 
-def failed_parts(name: str, options: list[str]) -> list[str]:
-    """Runs all programs of a release, and returns the parts that failed."""
-    release = prepare(name)
-    options = [*options, *(f"--deselect={test}" for test in OUTDATED_TESTS.get(name, ()))]
+def main() -> None:
+    if reason := release_skip_reason(PREVIOUS):
+        sys.exit(reason)
+    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+    release = prepare()
+    options = [*sys.argv[1:], *(f"--deselect={test}" for test in OUTDATED_TESTS)]
     failed = []
     for folder, names in (("tests/conformance", CONFORMANCE_TESTS), ("tests/programs", APPLICATION_TESTS)):
-        print(f"=== {name}: {folder}", flush=True)
+        print(f"=== {folder}", flush=True)
         if not run_own_tests(release, folder, names, options):
-            failed.append(f"{name}: {folder}")
+            failed.append(folder)
     for project, command in SAMPLE_PROJECTS.items():
-        if (release.root / project).exists():
-            print(f"=== {name}: {project}", flush=True)
-            if not run_sample_project(release.root / project, command):
-                failed.append(f"{name}: {project}")
-    return failed
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.upgrade.release_programs", description=__doc__)
-    parser.add_argument("--from", dest="release", help=f"a release number or commit (default: {', '.join(RELEASES)})")
-    arguments, options = parser.parse_known_args()
-    releases = [arguments.release] if arguments.release else RELEASES
-    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
-    failed = []
-    for name in releases:
-        if reason := release_skip_reason(name):
-            sys.exit(reason)
-        failed += failed_parts(name, options)
+        print(f"=== {project}", flush=True)
+        if not run_sample_project(release.root / project, command):
+            failed.append(project)
     if failed:
         sys.exit(f"failed: {', '.join(failed)}")
-    print(f"The programs of {' and '.join(releases)} pass.")
+    print(f"The programs of {PREVIOUS} pass.")
 
 
 if __name__ == "__main__":

@@ -3,7 +3,6 @@
 import json
 import urllib.error
 import urllib.request
-from pathlib import Path
 from typing import Any
 
 from tests.conformance.clusters import OrreryCluster
@@ -77,15 +76,6 @@ AGGREGATIONS = {
     "parts": {"nested": {"path": "parts"}, "aggs": {"size": {"sum": {"field": "parts.size"}}}},
 }
 ENGLISH = {"mappings": {"properties": {"text": {"type": "text", "analyzer": "english"}}}}
-NEW_FEATURES = (
-    ("/points", {"mappings": {"properties": {"at": {"type": "geo_point"}}}}),
-    ("/shingles", {"settings": {"analysis": {"analyzer": {"a": {"tokenizer": "standard", "filter": ["shingle"]}}}}}),
-    ("/stems/_mapping", {"properties": {"at": {"type": "date_nanos"}}}),
-    ("/stems/_settings", {"mapping.nested_objects.limit": 5}),
-    ("/stems/_doc/reserved", {"_parent": "a"}),
-    ("/_template/points", {"index_patterns": ["points-*"], "mappings": {"properties": {"at": {"type": "wildcard"}}}}),
-    ("/_cluster/settings", {"persistent": {"search.max_buckets": 60_000}}),
-)
 
 
 class SearchNode:
@@ -107,6 +97,11 @@ class SearchNode:
             result = json.load(response)
         assert response.status == status, (path, result)
         return result
+
+    def create_templates(self, template: dict[str, Any]) -> None:
+        """Creates a template of each kind, for the indexes `legacy-*` and `composable-*`."""
+        self.request("PUT", "/_template/legacy", {"index_patterns": ["legacy-*"], **template})
+        self.request("PUT", "/_index_template/composable", {"index_patterns": ["composable-*"], "template": template})
 
     def load(self, index: str, documents: list[Any]) -> list[int]:
         """Indexes documents with their positions as IDs, and returns the status of each."""
@@ -130,57 +125,30 @@ class SearchNode:
 class SearchData:
     """The data of a cluster whose three search nodes are upgraded in order."""
 
-    def __init__(self, cluster: OrreryCluster, token: str, *, first_format: bool) -> None:
-        """Writes two templates and an index with the old release, and records its results.
-
-        `first_format` is whether that release has only the first index format.
-        """
-        self._cluster = cluster
-        self._first_format = first_format
-        template = TEMPLATE if first_format else SECOND_FORMAT_TEMPLATE
+    def __init__(self, cluster: OrreryCluster, token: str) -> None:
+        """Writes two templates and an index with the old release, and records its results."""
         rows = sorted((row for row in cluster.status() if row["service"] == "search"), key=lambda row: row["node"])
         self._nodes = [SearchNode(row["endpoints"]["opensearch"], token) for row in rows]
         node = self._nodes[0]
-        node.request("PUT", "/_template/legacy", {"index_patterns": ["legacy-*"], **template})
-        node.request("PUT", "/_index_template/composable", {"index_patterns": ["composable-*"], "template": template})
+        node.create_templates(SECOND_FORMAT_TEMPLATE)
         assert set(node.load("legacy-old", DOCUMENTS)) == {201}
         self._expected = node.results("legacy-old")
-
-    def back_up(self, repository: Path) -> None:
-        self.repository = repository
-        self._cluster.command("backup", str(repository), "--services", "search")
 
     def use_mixed_releases(self) -> None:
         """Writes through the first node, which is the only upgraded one, and checks all nodes."""
         node = self._nodes[0]
         node.request("PUT", "/stems", ENGLISH)
-        if self._first_format:
-            for path, body in NEW_FEATURES:
-                assert "all search nodes are upgraded" in node.request("PUT", path, body, status=400)["error"]["reason"]
-            assert node.load("legacy-places", [{"place": "1,2"}, {"other": 1}]) == [400, 201]
         assert node.load("stems", [{"text": "generously"}]) == [201]
         assert set(node.load("composable-mixed", DOCUMENTS)) == {201}
         self._assert_unchanged("legacy-old", "composable-mixed")
 
     def assert_upgraded(self) -> None:
-        """Checks the results and the new features after the upgrade of all nodes."""
-        node = self._nodes[0]
-        assert set(node.load("legacy-new", DOCUMENTS)) == {201}
+        """Checks the results after the upgrade of all nodes."""
+        assert set(self._nodes[0].load("legacy-new", DOCUMENTS)) == {201}
         self._assert_unchanged("legacy-old", "composable-mixed", "legacy-new")
-        for path, body in NEW_FEATURES:
-            node.request("PUT", path, body, status=201 if "_doc" in path else 200)
-        node.request("PUT", "/new-stems", ENGLISH)
-        assert node.load("new-stems", [{"text": "generously"}]) == [201]
-        assert node.count_stem("new-stems", "gener") == 1
-
-    def assert_restored(self, node: SearchNode) -> None:
-        """Checks the index and a template of the restored backup."""
-        assert set(node.load("composable-restored", DOCUMENTS)) == {201}
-        assert node.results("legacy-old") == node.results("composable-restored") == self._expected
 
     def _assert_unchanged(self, *indexes: str) -> None:
-        stem = "generous" if self._first_format else "gener"
         for node in self._nodes:
-            assert node.count_stem("stems", stem) == 1
+            assert node.count_stem("stems", "gener") == 1
             for index in indexes:
                 assert node.results(index) == self._expected, index

@@ -1,4 +1,4 @@
-"""The old release and the current code read each other's data, with every storage engine."""
+"""The current code reads the previous release's data and snapshots, with every storage engine."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -16,24 +16,25 @@ pytestmark = pytest.mark.timeout(400)
 def run_upgrade(release: Release, folder: Path, services: str, options: Sequence[str], steps: Sequence[Step]) -> None:
     cluster = OrreryCluster(folder, services=services, options=options, orrery=release.orrery)
     try:
-        outcome = replace_nodes(folder, release, steps)
+        outcome = replace_nodes(folder, steps)
         assert outcome.verdict == "yes", outcome
     finally:
         cluster.close()
 
 
-def test_single_node_upgrade_and_downgrade_keep_data(release: Release, tmp_path: Path) -> None:
+@pytest.mark.rotating
+def test_single_node_upgrade_keeps_data(release: Release, tmp_path: Path) -> None:
     options = ("--profile", "small", "--set", "kv.engine=btree")
-    steps = [(ORRERY, ["kv-1"], stop_nodes), (release.orrery, ["kv-1"], stop_nodes)]
+    steps = [(ORRERY, ["kv-1"], stop_nodes)]
     run_upgrade(release, tmp_path, "kv,objects", options, steps)
 
 
+@pytest.mark.rotating
 def test_members_rebuild_from_the_other_release(release: Release, tmp_path: Path) -> None:
     """A member that lost its disk recovers all data from members of the other release."""
     steps = [
         (ORRERY, ["kv-1", "broker-1"], wipe_nodes),
         (ORRERY, ["kv-2", "broker-2"], stop_nodes),
         (release.orrery, ["kv-3", "broker-3"], wipe_nodes),
-        (release.orrery, ["kv-2", "broker-2"], stop_nodes),
     ]
     run_upgrade(release, tmp_path, "kv,broker", ("--set", "kv.engine=lsm"), steps)

@@ -2,7 +2,7 @@
 
 Goal: no acknowledged write is lost, and every service stays available with any mix of old and new members and
 dependencies. Users keep their credentials and denials. The old release's CLI, client library and metric names keep
-working. Method: the old release starts a cluster of all its services, with users if it supports them. Under load, each
+working. Method: the old release starts a cluster of all its services, with users. Under load, each
 process is stopped and restarted with the current code. Then the old release's programs run against the cluster.
 """
 
@@ -24,13 +24,13 @@ from orrery.chaos.plan import stop_nodes
 from orrery.chaos.runner import ChaosOutcome
 from plugin.local.state import ClusterDirectory
 from services.postgres.server.installation import find_installation
-from tests.conformance.backup.commands import environment, orrery
-from tests.conformance.clusters import ORRERY, OrreryCluster, free_block, port_offsets, wait_for
+from tests.conformance.backup.commands import environment
+from tests.conformance.clusters import ORRERY, OrreryCluster, wait_for
 from tests.upgrade.extra_traffic import GatewayTraffic, SqsTraffic
 from tests.upgrade.limited_user import ALLOWED, DENIED, LimitedUser
 from tests.upgrade.release import Release
 from tests.upgrade.rolling_replace import TrafficFactory, replace_nodes
-from tests.upgrade.search_data import SearchData, SearchNode
+from tests.upgrade.search_data import SearchData
 
 STEPS = (
     "kv-1 lock-1 registry-1 broker-1 objects-1 cache-1 gateway-1 telemetry-1 scheduler-1 search-1 documents-1 tables-1 "
@@ -40,7 +40,18 @@ STEPS = (
     "kv-3 broker-3 objects-3 cache-3 telemetry-3 search-3 documents-3 scheduler-2 tables-2 postgres-2",
     "registry-2 registry-3 lock-2 gateway-2 scheduler-3 tables-3 notifications-3 postgres-3",
 )
-"""The nodes that are upgraded together. Those of services that the old release lacks are skipped."""
+"""The nodes that are upgraded together. Those of postgres are skipped if it is not installed."""
+REMOVED_METRICS = {
+    "orrery_broker_request_seconds",
+    "orrery_documents_request_duration_seconds",
+    "orrery_objects_s3_request_seconds",
+    "orrery_objects_s3_requests_total",
+    "orrery_raft_condemned_logs",
+    "orrery_search_request_seconds",
+    "orrery_search_requests_total",
+    "orrery_tables_request_seconds",
+}
+"""The undocumented aliases that CHANGELOG.md lists."""
 UNSERVED_S_MAX = 15.0
 EXAMPLES = ("configuration", "discovery", "leader", "one_worker", "seats", "work_queue")
 """Example programs of the old release, which use its client library."""
@@ -48,7 +59,7 @@ PROGRAM_S_MAX = 120.0
 COMMANDS = ("broker topic list", "objects drives", "gateway routes")
 """Commands that query the processes, not just the state file."""
 
-pytestmark = pytest.mark.timeout(900)  # The first test includes the upgrade of up to 40 processes.
+pytestmark = pytest.mark.timeout(1500)  # The first test includes the upgrade of up to 40 processes.
 
 
 @dataclass(frozen=True)
@@ -60,53 +71,42 @@ class Upgraded:
     outcome: ChaosOutcome
     series: dict[str, set[str]]
     """The metric names of each node before the upgrade."""
-    user: LimitedUser | None
-    """A user that the old release created, if it supports users."""
-    search: SearchData | None
-    """The indexes that the old release created, if it has the search service."""
+    user: LimitedUser
+    search: SearchData
 
 
 @pytest.fixture(scope="module")
 def upgraded(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgraded]:
     folder = tmp_path_factory.mktemp("cluster")
-    # `--services all` is as old as `--users`.
-    services, options = ("all", ["--users"]) if release.has_users else (",".join(release.services), [])
-    if runs_postgres(release):
-        services += ",postgres"
-    cluster = OrreryCluster(folder, services=services, options=options, orrery=release.orrery)
+    services = "all,postgres" if has_postgres() else "all"
+    cluster = OrreryCluster(folder, services=services, options=["--users"], orrery=release.orrery)
     try:
         old_versions = versions(cluster)
         assert set(old_versions.values()) == {release.version}, "the old release must run its own code"
-        extra_traffic: dict[str, TrafficFactory] = {"gateway": GatewayTraffic}
-        user = LimitedUser(cluster) if release.has_users else None
-        if user is not None:
-            assert_permissions_hold(user)
-            extra_traffic["sqs"] = partial(SqsTraffic, user=user)
-        search = None
-        if "search" in release.services:
-            token = environment(folder, release.orrery).get("ORRERY_TOKEN", "")
-            search = SearchData(cluster, token, first_format=not release.has_search_format_2)
-            search.back_up(tmp_path_factory.mktemp("backup") / "repository")
+        user = LimitedUser(cluster)
+        assert_permissions_hold(user)
+        extra_traffic: dict[str, TrafficFactory] = {"gateway": GatewayTraffic, "sqs": partial(SqsTraffic, user=user)}
+        search = SearchData(cluster, environment(folder, release.orrery)["ORRERY_TOKEN"])
 
         def stop(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
-            if search is not None and "search-2" in nodes:
+            if "search-2" in nodes:
                 search.use_mixed_releases()
             stop_nodes(directory, nodes)
 
         series = metric_names(cluster)
         steps = [(ORRERY, [node for node in step.split() if node in old_versions], stop) for step in STEPS]
-        yield Upgraded(folder, cluster, replace_nodes(folder, release, steps, extra_traffic), series, user, search)
+        yield Upgraded(folder, cluster, replace_nodes(folder, steps, extra_traffic), series, user, search)
     finally:
         cluster.close()
 
 
-def runs_postgres(release: Release) -> bool:
-    """Returns whether the release supports PostgreSQL, and PostgreSQL is installed."""
+def has_postgres() -> bool:
+    """Returns whether PostgreSQL is installed."""
     try:
         find_installation()
     except ValueError:
         return False
-    return release.has_postgres
+    return True
 
 
 def versions(cluster: OrreryCluster) -> dict[str, str]:
@@ -139,10 +139,8 @@ def metric_names(cluster: OrreryCluster) -> dict[str, set[str]]:
 def test_upgrade_keeps_data_and_availability(upgraded: Upgraded, release: Release) -> None:
     outcome = upgraded.outcome
     assert outcome.verdict == "yes", outcome
-    expected = set(release.services)
-    if release.has_sqs:
-        expected.add("sqs")
-    if runs_postgres(release):
+    expected = {*release.services, "sqs"}
+    if has_postgres():
         expected.add("postgres")
     assert set(outcome.services) == expected
     assert set(versions(upgraded.cluster).values()) == {VERSION}
@@ -150,34 +148,17 @@ def test_upgrade_keeps_data_and_availability(upgraded: Upgraded, release: Releas
 
 
 def test_user_keeps_its_credentials_and_denials(upgraded: Upgraded) -> None:
-    if upgraded.user is None:
-        pytest.skip("the release has no users")
     assert_permissions_hold(upgraded.user)
 
 
-def test_search_keeps_its_results_and_enables_new_formats(upgraded: Upgraded) -> None:
-    if upgraded.search is None:
-        pytest.skip("the release has no search")
+def test_search_keeps_its_results(upgraded: Upgraded) -> None:
     upgraded.search.assert_upgraded()
-
-
-def test_search_backup_of_the_release_gives_the_same_results(upgraded: Upgraded, tmp_path: Path) -> None:
-    if upgraded.search is None:
-        pytest.skip("the release has no search")
-    folder = tmp_path / "restored"
-    base = free_block(port_offsets("search"))
-    orrery("restore", upgraded.search.repository, "--data-dir", folder, "--port-base", base)
-    try:
-        orrery("up", "--detach", "--data-dir", folder)
-        env = environment(folder)
-        upgraded.search.assert_restored(SearchNode(env["OPENSEARCH_URL"], env.get("ORRERY_TOKEN", "")))
-    finally:
-        orrery("down", "--data-dir", folder)
 
 
 def test_no_metric_is_removed(upgraded: Upgraded) -> None:
     now = metric_names(upgraded.cluster)
-    assert {node: gone for node, series in upgraded.series.items() if (gone := series - now[node])} == {}
+    for node, series in upgraded.series.items():
+        assert series - now[node] <= REMOVED_METRICS, node
 
 
 def test_old_cli_works_with_upgraded_cluster(upgraded: Upgraded) -> None:

@@ -38,7 +38,7 @@ bench-placement: ## compare the busiest node's data and CPU time on three and si
 bench-postgres: ## compare pgbench through the postgres address, through PgBouncer and directly (needs postgresql, pgbouncer)
 bench-registry: ## measure the registry with 10,000 instances (needs etcd-server)
 bench-registry-dns: ## compare one registry node's DNS throughput with dnsmasq's (needs dnsperf, dnsmasq-base)
-bench-release: clients ## compare the speed of nine services and of Raft with the last release, in alternating turns (FROM=0.4, ONLY=kv; needs wrk, nginx, redis-tools)
+bench-release: clients ## compare the speed of nine services and of Raft with the last release, in alternating turns (FROM=COMMIT, ONLY=kv; needs wrk, nginx, redis-tools)
 bench-replica: ## measure replication throughput and the cost of one log entry, with a no-op state machine
 bench-rpc: ## compare the RPC engines; writes a table and a plot to build/bench-rpc (needs h2load)
 bench-scheduler: ## measure the throughput, delay and memory of the scheduler with 100,000 schedules

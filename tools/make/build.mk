@@ -6,6 +6,16 @@ setup-runtime: $(call runtime_stamps,$(subst $(COMMA), ,$(SERVICES))) ## install
 
 clients: build/clients/.own ## install third-party clients and orrery-client, for the conformance suites and examples/
 
+PIP = $(BIN)/python -m pip --disable-pip-version-check --quiet
+PRINT_PACKAGES = import sysconfig; print(sysconfig.get_path("purelib"))
+
+installed-wheel: setup ## build the wheel and install it in build/installed, which borrows the other packages from .venv
+	@rm -rf build/installed
+	@$(BIN)/python -m venv --without-pip build/installed
+	@$(PIP) wheel --no-deps --no-build-isolation --wheel-dir build/installed .
+	@$(PIP) --python build/installed/bin/python install --no-deps --no-index build/installed/*.whl
+	@$(BIN)/python -c '$(PRINT_PACKAGES)' >"$$(build/installed/bin/python -c '$(PRINT_PACKAGES)')/borrowed.pth"
+
 ##@ Generated files
 
 proto: $(STAMPS)/proto ## generate the gRPC stubs in cluster/pb (part of setup)
@@ -24,8 +34,6 @@ dashboards: setup ## regenerate deploy/grafana from the services' panels
 
 reference-pages: setup ## regenerate the pages of settings, commands, ports and alerts in docs/
 	@$(BIN)/python -m tools.reference_pages
-
-settings-page: reference-pages
 
 ##@ Container image
 

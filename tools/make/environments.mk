@@ -73,7 +73,7 @@ build/bench-suites/.stamp build/s3-suites/.stamp: build/%/.stamp: requirements/%
 		--no-binary $(name) --dest $(@D)/sources $$(sed -n 's/^\($(name)==[^ ]*\) .*/\1/p' $<) \
 		&& tar -C $(@D)/sources -xzf $(@D)/sources/$(subst -,_,$(name))-*.tar.gz &&) touch $@
 
-build/client/.stamp: $(STAMPS)/proto $(shell find clients cluster net runtime structures proto -name '*.py' -o -name '*.proto' -o -name '*.toml' 2>/dev/null | grep -v '^cluster/pb/')
+build/client/.stamp: $(STAMPS)/proto tools/import_rewriting.py $(shell find clients cluster net runtime structures proto -name '*.py' -o -name '*.proto' -o -name '*.toml' 2>/dev/null | grep -v '^cluster/pb/')
 	@echo "clients: building the client package"
 	@rm -rf build/client && $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation \
 		--wheel-dir build/client ./clients/python

@@ -55,9 +55,9 @@ shop-test: shop-packages ## explore examples/shop with its bugs and with their f
 explore-recall: setup ## explore 20 public bugs of other libraries, before and after their fixes (ONLY=huey-lock; needs Linux, iproute2, git, npm, postgresql)
 	@$(BIN)/python -m tests.recall --only=$(ONLY)
 
-release-programs: setup clients build/programs/.stamp ## run the examples, documented commands and client tests of 0.4 and 0.5 against this checkout (FROM=0.4; needs the tools of conformance)
-	@UPGRADE_FROM=$(FROM) $(PYTEST) tests/upgrade/test_manual.py tests/upgrade/test_settings.py
-	@$(BIN)/python -m tests.upgrade.release_programs --from=$(FROM) $(PYTEST_ARGUMENTS)
+release-programs: setup clients build/programs/.stamp ## run the examples, documented commands and client tests of the previous release against this checkout (needs the tools of conformance)
+	@$(PYTEST) tests/upgrade/test_manual.py tests/upgrade/test_settings.py
+	@$(BIN)/python -m tests.upgrade.release_programs $(PYTEST_ARGUMENTS)
 
 aws-sdk-tests: setup clients ## test the AWS APIs with the AWS CLI, boto3, the JavaScript and Java SDKs and Spring Cloud AWS (needs npm, java, mvn)
 	@$(PYTEST) --timeout 900 tests/conformance/aws_sdks/*_suite.py

@@ -62,7 +62,7 @@ def reach(address: str | None, variable: str) -> Reach:
     net = EventLoopNet()
     if is_secure:
         context = ssl.create_default_context(cafile=authority)
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Nodes of release 0.4 fail this default of Python 3.13.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Certificates that release 0.4 issued fail this check.
         context.set_alpn_protocols(["h2"])
         if certificate and key:
             context.load_cert_chain(certificate, key)

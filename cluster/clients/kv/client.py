@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ATTEMPT_S_MAX = 2.0
-"""The timeout in seconds of one attempt, so that a partitioned kv member cannot block the call."""
+"""The timeout in seconds of the first attempts, so that a partitioned kv member cannot block the call."""
 BACKOFF = Backoff(base_delay_s=0.05, delay_s_max=0.5)
 """The backoff before the next round of attempts, after a request has failed on every member."""
 LEADER_POLL_INTERVAL_S = 1.0
@@ -242,16 +242,7 @@ class KvClient:
         """
 
         async def attempt(member: KvStubs, timeout_s: float) -> pb.TxnResponse:
-            deadline_s = self._clock.monotonic_s() + timeout_s
-            try:
-                return await member.leased_txn.GrantAndTxn(request, timeout=timeout_s)
-            except grpc.aio.AioRpcError as error:
-                if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                    raise
-            # The member runs release 0.5.
-            grants = [member.lease.LeaseGrant(grant, timeout=timeout_s) for grant in request.grants]
-            await asyncio.gather(*grants, return_exceptions=True)
-            return await member.kv.Txn(request.txn, timeout=max(0.0, deadline_s - self._clock.monotonic_s()))
+            return await member.leased_txn.GrantAndTxn(request, timeout=timeout_s)
 
         response, is_repeated = await self._call(attempt, repeat=repeat)
         return TxnResult(response, is_repeated)
@@ -313,11 +304,14 @@ class KvClient:
         deadline_s = self._clock.monotonic_s() + within_s
         definite = True  # No attempt so far can have had an effect.
         failures = 0
+        timeouts = 0
         while True:
             left_s = max(0.0, deadline_s - self._clock.monotonic_s())
             current = await self._wait_for_member(left_s)
+            # If every member has timed out, they may only be slow, and an equal attempt would repeat the work in vain.
+            attempt_s = ATTEMPT_S_MAX * (1 + timeouts // len(self._roster))
             try:
-                response = await attempt(current.stubs, min(left_s, ATTEMPT_S_MAX))
+                response = await attempt(current.stubs, min(left_s, attempt_s))
             except grpc.aio.AioRpcError as error:
                 code = error.code()
                 message = error.details() or code.name
@@ -336,6 +330,8 @@ class KvClient:
             self.failures += 1
             self.is_reachable = False
             failures += 1
+            if code is grpc.StatusCode.DEADLINE_EXCEEDED:
+                timeouts += 1
             self._roster.fail_over(current)
             pause_s = 0.0
             rounds, failures_in_round = divmod(failures, len(self._roster))

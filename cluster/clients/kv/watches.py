@@ -1,7 +1,8 @@
 """Multiplexes watches on one stream. If the member fails, they resume on another member without losing events.
 
-A hung or partitioned member sends neither events nor an error, so the client requests progress every second and fails
-over if there is no response.
+A hung or partitioned member sends neither events nor an error, so the client requests progress every second. A member
+that is building a large revision does not respond either, and would have to start again after a failover. The client
+therefore probes a silent member with a second stream, and fails over only if the probe fails.
 """
 
 import asyncio
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
     from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import WatchAsyncStub
 
 PROGRESS_S = 1.0
-RESPONSE_TIMEOUT_S = 3.0
-"""Seconds without a response on the watch stream after which the client fails over to another member."""
+PROBE_TIMEOUT_S = 1.0
+"""Seconds in which a silent member must respond to a probe. It doubles while streams fail without making progress."""
 PAUSE_S = 0.1
 REQUIRE_LEADER = (("hasleader", "true"),)
 """The gRPC metadata that makes a kv member close a watch stream when the member loses its leader."""
@@ -100,6 +101,9 @@ class WatchMultiplexer:
         self._changed = asyncio.Event()
         self.is_streaming = False
         """Whether a Watch stream is open, so that added and cancelled watches must be sent on it."""
+        self._is_silent = False
+        """Whether the stream has had no response since the last periodic progress request."""
+        self._probe_timeout_s = PROBE_TIMEOUT_S
 
     def add(
         self,
@@ -162,19 +166,23 @@ class WatchMultiplexer:
             watch.fragments.clear()
         self._outgoing.extend(watch.create_request() for watch in self._watches.values())
         self.is_streaming = True
+        self._is_silent = False
+        timeout = asyncio.timeout(None)
         self._changed.set()
         tasks = [
             asyncio.create_task(self._write_requests(call), name="watch-writer"),
-            asyncio.create_task(self._request_progress_loop(), name="watch-progress"),
+            asyncio.create_task(self._monitor_stream(stub, timeout), name="watch-progress"),
         ]
         try:
-            while True:
-                async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+            async with timeout:
+                while True:
                     response = await call.read()
-                if not isinstance(response, pb.WatchResponse) or not self._handle_response(response):
-                    return
-                if self._stub() is not stub:
-                    return
+                    self._is_silent = False
+                    if not isinstance(response, pb.WatchResponse) or not self._handle_response(response):
+                        return
+                    # A change of member would discard the fragments of a revision.
+                    if self._stub() is not stub and not response.fragment:
+                        return
         finally:
             self.is_streaming = False
             call.cancel()
@@ -189,10 +197,35 @@ class WatchMultiplexer:
             self._changed.clear()
             await self._changed.wait()
 
-    async def _request_progress_loop(self) -> None:
+    async def _monitor_stream(self, stub: "WatchAsyncStub", timeout: asyncio.Timeout) -> None:
+        """Requests progress periodically, and expires `timeout` if the stream is silent and a probe fails."""
         while True:
             await asyncio.sleep(aligned_delay_s(PROGRESS_S))
+            if self._is_silent:
+                is_usable = await self._probe(stub)
+                if not is_usable and self._is_silent:
+                    break
+            self._is_silent = True
             self.request_progress()
+        if any(watch.is_made for watch in self._watches.values()):
+            self._probe_timeout_s *= 2
+        timeout.reschedule(asyncio.get_running_loop().time())
+
+    async def _probe(self, stub: "WatchAsyncStub") -> bool:
+        """Returns whether the member responds, has a leader, and has the revisions that the watches have received."""
+        watches = tuple(self._watches.values())
+        if not watches:
+            return False
+        delivered_revision = max(watch.next_revision for watch in watches) - 1
+        request = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=watches[0].key))
+        call = stub.Watch(iter((request,)), metadata=REQUIRE_LEADER, timeout=self._probe_timeout_s)
+        try:
+            response = await call.read()
+        except grpc.aio.AioRpcError:
+            return False
+        finally:
+            call.cancel()
+        return isinstance(response, pb.WatchResponse) and response.header.revision >= delivered_revision
 
     def _handle_response(self, response: pb.WatchResponse) -> bool:
         """Dispatches a watch response. Returns False if the stream can no longer be used."""
@@ -227,6 +260,7 @@ class WatchMultiplexer:
 
     def _handle_progress(self, revision: int) -> None:
         """Records that all events up to `revision` were delivered, so that watches resume after it."""
+        self._probe_timeout_s = PROBE_TIMEOUT_S
         for watch in tuple(self._watches.values()):
             if watch.is_made and revision >= watch.next_revision - 1:
                 watch.next_revision = revision + 1

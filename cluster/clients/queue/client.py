@@ -122,8 +122,9 @@ class Queue:
         """Creates the queue if it does not exist. Raises QueueRefused if it exists with different settings.
 
         `lease_s`: default lease duration (30 s). `deliveries_max`: deliveries after which a message is dead-lettered
-        (10). `ttl_s`: waiting time after which a message is dead-lettered (unlimited). `dead_ttl_s`: retention of dead
-        letters (14 days). `messages_max`: queue length above which sends are rejected (unlimited).
+        (10 with a `dead_letter_queue`, otherwise unlimited). `ttl_s`: waiting time after which a message is
+        dead-lettered (unlimited). `dead_ttl_s`: retention of dead letters (14 days). `messages_max`: queue length above
+        which sends are rejected (unlimited).
 
         A `deliveries_max` of 0 removes the limit. With `group_batches`, a consumer can lease several messages of a
         group at once. With `drop_expired`, expired messages are deleted. `dead_letter_queue` names a queue to which

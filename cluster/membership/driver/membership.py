@@ -145,8 +145,6 @@ class Membership:
         assert self._name_taken is not None
         return await asyncio.shield(self._name_taken)
 
-    wait_refused = wait_name_taken  # The name in earlier releases.
-
     async def leave(self, within_s: float = 2.0) -> bool:
         """Announces that this member is leaving, so that it is not considered failed. Returns whether the broadcast
         completed in time. The member keeps responding until `stop`.

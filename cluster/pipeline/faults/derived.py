@@ -3,7 +3,7 @@
 | fault | the protocol produces | the injector adds |
 |---|---|---|
 | `silence` | `delay-response` | the longest delay; `#NTH` also counts empty polls |
-| `outage` | `drop-request` | `#NTH` also selects all later matches |
+| `outage` | `drop-request` | `#NTH` also selects all later matches; the operation `*` closes connections |
 | `kill-client` | `drop-request` | SIGKILL before the connection closes |
 | `kill-client-after` | `delay-response` | SIGKILL in place of the delay |
 """

@@ -120,11 +120,6 @@ class ClusterFaults:
         async def call(name: str) -> None:
             try:
                 status, response = await self._call(self._nodes[name], method, NODE_PATH + path, body)
-                if status == 404 and method in ("GET", "DELETE"):  # An older release has no rules.
-                    status = 200
-                    response = b"[]"
-                if status == 404:
-                    raise NodeFailed("it runs a release without fault rules")
                 if status != 200:
                     raise NodeFailed(response[:300].decode(errors="replace").strip())
                 results[name] = msgspec.json.decode(response, type=kind)

@@ -2,15 +2,22 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import TypeAlias
 
 from cluster.pipeline.core import FaultChooser, FaultSupport
+from cluster.pipeline.faults.effects import (
+    AFTER_EXECUTION,
+    InjectedDrop,
+    InjectedError,
+    execute_late,
+    intercept_request,
+    intercept_response,
+)
 from cluster.pipeline.faults.fault import Fault
-from cluster.pipeline.faults.rule import DELAY, DELAY_RESPONSE, DROP_REQUEST, DROP_RESPONSE, ERROR, ERROR_AFTER
+from cluster.pipeline.faults.rule import DELAY, DELAY_KINDS
 from cluster.pipeline.http_api import HttpRequest, ResponseDropped
 from net.http import Response
-from net.http.body import ConnectionDropped, IncompleteBody
+from net.http.body import IncompleteBody
 from net.http.outbound import close_body
 
 Execute: TypeAlias = Callable[[], Awaitable[Response]]
@@ -58,20 +65,24 @@ async def execute_with_fault(
     await support.prepare(request, fault)
     if request.fault is None:  # It was withdrawn.
         return await execute()
-    if before_delay is not None and fault.kind in (DELAY, DELAY_RESPONSE):
+    if before_delay is not None and fault.kind in DELAY_KINDS:
         before_delay()
-    if fault.kind == DROP_REQUEST:
-        raise ConnectionDropped
-    if fault.kind == ERROR:
-        raise support.error(request, fault)
     size = len(request.http.body) + request.decoded_bytes
-    if fault.kind == DELAY:
-        response = await fault.run_late(partial(_admit_and_execute, request, subject, execute), size)
-        fault.is_applied = response.status < 400
-        return response
-    if fault.kind not in (DROP_RESPONSE, ERROR_AFTER, DELAY_RESPONSE):
+    try:
+        intercept_request(request, fault)
+        if fault.kind in AFTER_EXECUTION:
+            return await _execute_and_intercept(fault, execute, size)
+    except InjectedError:
+        raise support.error(request, fault) from None
+    if fault.kind != DELAY:
         return await support.execute(request, fault, execute)
-    # The remaining faults execute the request, and then delay or replace its result.
+    response = await execute_late(request, fault, execute, size, subject)
+    fault.is_applied = response.status < 400
+    return response
+
+
+async def _execute_and_intercept(fault: Fault, execute: Execute, size: int) -> Response:
+    """Produces one of the faults in `AFTER_EXECUTION`, which also delay or replace an error."""
     result: Response | Exception
     try:
         result = await execute()
@@ -81,32 +92,16 @@ async def execute_with_fault(
     except Exception as error:  # noqa: BLE001 - it is raised again, or replaced
         result = error
     try:
-        if fault.kind == DELAY_RESPONSE:
-            await _wait_or_discard(fault, result, size)
-            if isinstance(result, Exception):
-                raise result
-            return result
-        await _discard(result)
-        if fault.kind == DROP_RESPONSE:
-            raise ResponseDropped(result)
-        raise support.error(request, fault)
+        await intercept_response(fault, size)
+    except BaseException as interruption:
+        if isinstance(result, Response):
+            await close_body(result.body)
+        if isinstance(interruption, InjectedDrop):
+            raise ResponseDropped(result) from None
+        raise
+    else:
+        if isinstance(result, Exception):
+            raise result
+        return result
     finally:
         del result  # An error's traceback references this frame, and the cycle would keep the request's body.
-
-
-async def _admit_and_execute(request: HttpRequest, subject: object, execute: Execute) -> Response:
-    request.admit_again(subject)
-    return await execute()
-
-
-async def _wait_or_discard(fault: Fault, result: Response | Exception, size: int) -> None:
-    try:
-        await fault.withhold(size)
-    except BaseException:
-        await _discard(result)
-        raise
-
-
-async def _discard(result: Response | Exception) -> None:
-    if isinstance(result, Response):
-        await close_body(result.body)

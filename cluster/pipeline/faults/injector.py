@@ -13,8 +13,19 @@ from cluster.pipeline.core import UNKNOWN, ClientRequest, FaultSupport, Intercep
 from cluster.pipeline.faults.derived import is_counted
 from cluster.pipeline.faults.fault import Delays, Fault
 from cluster.pipeline.faults.messages import RULES_NOTICE, Claim, Coverage, NodeOperationFaults, NodeRule, RuleStatus
-from cluster.pipeline.faults.rule import BASE_KINDS, DELAY, ERROR_KINDS, KILL_CLIENT, KILL_KINDS, KINDS, FaultKind, Rule
+from cluster.pipeline.faults.rule import (
+    BASE_KINDS,
+    DELAY,
+    ERROR_KINDS,
+    KILL_CLIENT,
+    KILL_KINDS,
+    KINDS,
+    OUTAGE,
+    FaultKind,
+    Rule,
+)
 from cluster.pipeline.names import format_resource
+from cluster.pipeline.permissions import Resource
 from cluster.pipeline.request_pattern import RequestPattern
 from runtime import Randomness
 from runtime.real.command_processes import LocalProcess, find_command_process
@@ -40,6 +51,11 @@ class _ActiveRule:
         if self.rule.sender and not self.rule.sender.isdecimal():
             raise ValueError("a rule that names a function needs `orrery explore --only`")
         self.is_numbered = bool(self.rule.nth) or settings.new.seed is not None
+        is_certain = settings.new.probability == 1 and not self.rule.sender
+        self.disconnects = self.rule.kind == OUTAGE and self.rule.pattern.operation == "*" and is_certain
+        """Whether the rule is an outage of all operations, which also closes and refuses connections."""
+        self.has_disconnected = False
+        """Whether such an outage has begun on this node. With `#NTH`, it begins at the node's first hit."""
         self.added = added
         self.timer: asyncio.TimerHandle | None = None
         self.matches = 0
@@ -62,6 +78,13 @@ class _ActiveRule:
         if self.is_numbered:
             return is_counted(support, request, self.rule.kind)
         return support.applies_unnumbered(request, self.rule.base_kind)
+
+    def selects_connection(self, protocol: str, resources: Sequence[Resource] = ()) -> bool:
+        return self.has_disconnected and self.rule.pattern.matches(protocol, "", map(format_resource, resources))
+
+    def count_connection(self) -> None:
+        self.matches += 1
+        self.hits += 1
 
     def record_miss(self, request: ClientRequest) -> None:
         """Remembers a request that the pattern does not select, if it may be the one that the rule was meant for."""
@@ -143,6 +166,14 @@ class FaultInjector(Interceptor):
         """Returns whether any rule has a fault. A protocol can then keep the history that `stale` needs."""
         return any(active.rule.kind == kind for active in self._rules.values())
 
+    def refuses_connection(self, protocol: str) -> bool:
+        """Returns whether an outage refuses a new connection, for a protocol whose handshake gets no faults."""
+        for active in self._rules.values():
+            if active.selects_connection(protocol):
+                active.count_connection()
+                return True
+        return False
+
     def choose_or_defer(self, request: ClientRequest) -> Fault | Coroutine[Any, Any, Fault | None] | None:
         """Like `choose`, but returns a coroutine only if another node has to number the request."""
         operation = request.operation
@@ -201,7 +232,21 @@ class FaultInjector(Interceptor):
             request.fault = self._start_fault(active, request)
             if request.fault is not None:
                 active.hits += 1
+            if active.disconnects and not active.has_disconnected:
+                active.has_disconnected = True
+                # The request's own connection is still executing it.
+                asyncio.get_running_loop().call_soon(self._close_connections, active)
         return request.fault
+
+    def _close_connections(self, active: _ActiveRule) -> None:
+        selected: dict[Callable[[], object], None] = {}  # A connection is listed for each of its requests.
+        for list_connections in self._pipeline.connection_listers:
+            for connection in list_connections():
+                if active.selects_connection(connection.protocol, connection.resources):
+                    selected[connection.close] = None
+        for close in selected:
+            active.count_connection()
+            close()
 
     def _start_fault(self, active: _ActiveRule, request: ClientRequest) -> Fault | None:
         """Returns the fault for a request that a rule has selected, or None if the request cannot get it."""
@@ -304,6 +349,9 @@ class FaultInjector(Interceptor):
             active.timer = asyncio.get_running_loop().call_later(new.duration_s, self.remove, rule_id)
         _log.info("a fault rule was added", extra={"id": rule_id, "fault": active.rule.kind})
         self._update_installation()
+        if active.disconnects and not active.rule.nth:
+            active.has_disconnected = True
+            self._close_connections(active)
         return self._status_of(active)
 
     def claim(self, rule_id: str) -> Claim | None:

@@ -62,7 +62,7 @@ class Coverage(msgspec.Struct):
     operations: dict[str, list[str]]
     """The names of the operations that can get faults, by protocol. A protocol that does not match has none."""
     kinds: list[FaultKind]
-    """The faults of the matching operations, without the derived ones, which release 0.5 cannot decode."""
+    """The faults of the matching operations, without the derived ones."""
     codes: list[str]
     """The names of the matching operations' errors for the rule's fault."""
     is_forwarded: bool = False
@@ -83,7 +83,7 @@ class OperationFaults(msgspec.Struct):
 
 
 class NodeOperationFaults(OperationFaults):
-    """The faults of an operation as a node reports them. Release 0.5 cannot decode a derived fault in `faults`."""
+    """The faults of an operation as a node reports them, with the derived ones apart from `faults`."""
 
     derived_kinds: list[FaultKind] = []
 

@@ -19,7 +19,7 @@ from cluster.pipeline.permissions import AUTHENTICATED, PUBLIC
 from cluster.pipeline.rest import RestDispatcher
 from cluster.pipeline.root_token import RootTokenCheck
 from cluster.users.tokens import FAULTS, ROOT, cluster_token
-from net.http import HttpError, Response, Url
+from net.http import HttpError, Response, Url, json_response
 from net.http.address import split_address
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime import Runtime
@@ -97,7 +97,7 @@ class FaultPages:
                 raise HttpError(400, str(error)) from error
             except NodeFailed as error:
                 raise HttpError(503, str(error)) from error
-            return Response(200, msgspec.json.encode(result), "application/json")
+            return json_response(result)
 
         return serve
 

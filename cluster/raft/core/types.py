@@ -145,7 +145,7 @@ class MessageKind(IntEnum):
 
 
 REPLY_OPTIONAL = 1
-"""The `reject_hint` of a heartbeat or an empty APPEND that needs no reply. Earlier releases ignore it and reply."""
+"""The `reject_hint` of a heartbeat or an empty APPEND that needs no reply."""
 
 
 class RaftMessage(msgspec.Struct, frozen=True):

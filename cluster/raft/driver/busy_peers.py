@@ -5,7 +5,7 @@ as busy. The handler cannot run while native code holds the GIL, as in sorting a
 outlast the election timeout. The receiver therefore replays the marked message to itself on each tick, until the peer
 sends an unmarked one, its connection breaks, or GRACE_TICKS have passed. Raft tolerates duplicated messages.
 
-The mark is the field `reject`, which heartbeats do not use otherwise and which earlier releases ignore in them.
+The mark is the field `reject`, which heartbeats do not use otherwise.
 """
 
 from msgspec.structs import replace

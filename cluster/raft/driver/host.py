@@ -56,7 +56,7 @@ class RaftHost(HostLoop):
             member_id, options, self.log, self.store, runtime, directory, opened, may_rebuild=may_rebuild
         )
         self._pulse = runtime.pulse
-        self._incoming = IncomingSnapshots(self.store, self.spawn)
+        self._incoming = IncomingSnapshots(self.store, self.spawn, options.snapshot_reserve_bytes)
         self.snapshots = SnapshotLifecycle(self, transport, runtime)
         transport.attach(self)
 

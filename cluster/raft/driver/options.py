@@ -30,6 +30,8 @@ class HostOptions:
     then drop the newest entries (handled in `startup` and `cluster.raft.core.recovery`); a process crash drops none.
     None means that the log never used this mode, so startup skips the power-loss check.
     """
+    snapshot_reserve_bytes: int = 0
+    """The disk space that a received snapshot must leave free for the log."""
     has_added_members: bool = False
     """Whether members have been added to the Raft groups. A member without data then recovers instead of running the
     join protocol, which asks only the initial members.

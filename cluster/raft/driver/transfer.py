@@ -25,8 +25,6 @@ TRANSFERS_MAX = 64
 """Maximum number of partly received snapshots. Beyond this, the oldest is discarded."""
 ABANDONED_S = 600.0
 """Seconds without progress after which a partly received snapshot is discarded."""
-DISK_RESERVE_BYTES = 256 << 20
-"""Disk space that a snapshot must leave free, because the process stops if the log runs out of space."""
 
 Spawn = Callable[[Coroutine[object, None, None], str], object]
 """A function that runs a coroutine as a named background task."""
@@ -94,7 +92,8 @@ class _IncomingSnapshot:
 class IncomingSnapshots:
     """Stores partly received snapshots, so that a broken stream can be resumed."""
 
-    def __init__(self, store: SnapshotStore, spawn: Spawn) -> None:
+    def __init__(self, store: SnapshotStore, spawn: Spawn, reserve_bytes: int) -> None:
+        self._reserve_bytes = reserve_bytes
         self._store = store
         self._spawn = spawn
         self._transfers: dict[tuple[int, int], _IncomingSnapshot] = {}
@@ -158,7 +157,7 @@ class IncomingSnapshots:
         while len(self._transfers) >= TRANSFERS_MAX:
             await self._discard_transfer(next(iter(self._transfers)))
         free = await self._store.free_bytes()
-        if total > free - DISK_RESERVE_BYTES:
+        if total > free - self._reserve_bytes:
             raise ValueError(f"a snapshot of {total} bytes does not fit: {free} are free")
         path, file = await self._store.create_partial_file(announcement.group, meta, message.source)
         transfer = self._transfers[key] = _IncomingSnapshot(meta, total, path, file)

@@ -139,6 +139,3 @@ def closed_segments(disk: SimDisk) -> list[str]:
     segments = [path for path in disk.paths() if path.endswith(LOG_SUFFIX)]
     last = {path.rpartition("/")[0]: path for path in segments}
     return [path for path in segments if last[path.rpartition("/")[0]] != path]
-
-
-Wipe = WipeDisk  # The name in earlier releases.

@@ -112,6 +112,3 @@ async def choose_targets(cluster: Cluster, target: FaultTarget) -> list[SimHost]
         return [random.choice(cluster.clients)]
     count = {"one": 1, "minority": (len(members) - 1) // 2, "all": len(members)}[target]
     return random.sample(members, count)
-
-
-boot = boot_if_down  # The name in earlier releases.

@@ -202,6 +202,3 @@ class BreakConnections(Nemesis):
             net.make_half_open(member.name, other.name)
         else:
             net.reset_connections(member.name, other.name)
-
-
-Halves = PartitionHalves  # The name in earlier releases.

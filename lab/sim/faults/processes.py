@@ -59,6 +59,3 @@ class Pause(MemberNemesis):
     def _inject_into_member(self, cluster: Cluster, member: SimHost) -> Callable[[], object]:
         member.pause()
         return member.resume
-
-
-CrashAt = CrashAtFailpoint  # The name in earlier releases.

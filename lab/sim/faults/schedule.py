@@ -109,8 +109,3 @@ def heal_all(cluster: Cluster) -> None:
         member.set_clock_rate(member.initial_rate)
         if member.process is None:
             cluster.boot(member)
-
-
-swarm = inject_swarm_faults  # The name in earlier releases.
-harass = inject_faults  # The name in earlier releases.
-restore = heal_all  # The name in earlier releases.

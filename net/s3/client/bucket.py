@@ -97,6 +97,11 @@ class BucketClient:
         with _as_store_errors():
             return [(tag["Key"], tag.get("Value", "")) for tag in response["TagSet"]]
 
+    async def put_object_tags(self, key: str, tags: Mapping[str, str]) -> None:
+        """Replaces all tags of an object."""
+        tag_set = [{"Key": name, "Value": value} for name, value in tags.items()]
+        await self._call("put_object_tagging", Key=key, Tagging={"TagSet": tag_set})
+
     async def delete(self, key: str) -> None:
         """Deletes an object. A missing object is not an error."""
         try:

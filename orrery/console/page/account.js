@@ -1,12 +1,13 @@
 /** Adds the login controls, or the user's name and the logout button, to the status bar of a console with logins. */
 
-import { EDIT_TOKEN } from "./api.js";
+import { EDIT_TOKEN, REMEMBERED } from "./api.js";
 import { make } from "./dom.js";
 
 const { login, logout, logoutRedirect, passwords, user } = document.body.dataset;
 
 async function logOut() {
   localStorage.removeItem(EDIT_TOKEN);
+  localStorage.removeItem(REMEMBERED);
   sessionStorage.clear();  // A page can keep a database login there.
   if (passwords) await fetch("/api/logout", { method: "POST" });
   if (logout) await fetch(logout, { method: "POST", redirect: "manual" });

@@ -1,6 +1,6 @@
 /** The client for the console's API. The key arrives in the URL fragment and is stored for this origin only. */
 
-const REMEMBERED = "orrery-key";
+export const REMEMBERED = "orrery-key";
 export const EDIT_TOKEN = "orrery-edit-token";
 
 const hasKeyInUrl = () => location.hash.length > 1 && !/%(?![0-7][0-9a-f])/i.test(location.hash);  // Another fragment is not a key.
@@ -12,11 +12,12 @@ if (hasKeyInUrl()) {
   history.replaceState(null, "", location.pathname + location.search);  // Keeps the key out of screenshots.
 }
 export const isReadOnly = document.body.classList.contains("shows");  // A read-only console ignores a key that another console stored for this origin.
-const key = isReadOnly ? "" : localStorage.getItem(REMEMBERED) ?? "";
-const roles = isReadOnly ? [] : (document.body.dataset.roles ?? "").split(" ");
-export const isAdmin = key !== "" || roles.includes("admin");
-export const canWrite = isAdmin || roles.includes("write");
 const { passwords, user } = document.body.dataset, editToken = localStorage.getItem(EDIT_TOKEN) ?? "";
+if (user) localStorage.removeItem(REMEMBERED);  // Otherwise the key would apply again when the session ends.
+const storedKey = () => isReadOnly ? "" : localStorage.getItem(REMEMBERED) ?? "";  // Another tab can remove it.
+const roles = isReadOnly ? [] : (document.body.dataset.roles ?? "").split(" ");
+export const isAdmin = storedKey() !== "" || roles.includes("admin");
+export const canWrite = isAdmin || roles.includes("write");
 
 // A page in the back/forward cache would keep its event streams, and a browser has only six connections per origin.
 const leaving = new AbortController();
@@ -25,7 +26,7 @@ addEventListener("pageshow", event => { if (event.persisted) location.reload(); 
 
 /** Throws an Error with the console's message if the request fails. */
 async function request(path, options = {}) {
-  const reply = await fetch(path, { ...options, headers: { "x-orrery-key": key, "x-orrery-edit-token": editToken } });
+  const reply = await fetch(path, { ...options, headers: { "x-orrery-key": storedKey(), "x-orrery-edit-token": editToken } });
   if (!reply.ok) {
     const text = await reply.text();
     let said = text;
@@ -72,4 +73,5 @@ const isEditKey = () => get("api/permissions").then(found => found.can_change_da
 /** The reason why this browser cannot change data, or "". The console and the services still check each change. */
 export const editProblem = isReadOnly ? "This console is read-only."
   : passwords ? (user && editToken ? "" : "Log in to change data.")
-    : key && await isEditKey() ? "" : "Open the full URL that `orrery up` prints to change data.";
+    : user ? "Log out, and open the full URL that `orrery up` prints to change data."
+    : storedKey() && await isEditKey() ? "" : "Open the full URL that `orrery up` prints to change data.";

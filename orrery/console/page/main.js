@@ -1,5 +1,5 @@
 import "./account.js";
-import { get } from "./api.js";
+import { get, isAdmin } from "./api.js";
 import { Events } from "./events.js";
 import { Faults } from "./faults.js";
 import { Navigation } from "./navigation.js";
@@ -18,7 +18,8 @@ const NAMED_MAX = 3;
 const at = id => document.getElementById(id);
 const verdict = at("verdict"), span = at("span").querySelector("select");
 const events = new Events(at("events"));
-const navigation = new Navigation(at("navigation"), { requests: "Requests" });
+const lacksAdminRole = "user" in document.body.dataset && !isAdmin;  // Before a login, the page says what it needs.
+const navigation = new Navigation(at("navigation"), lacksAdminRole ? {} : { requests: "Requests" });
 const rules = new Rules(at("rules"), acted);
 const faults = new Faults(at("faults"), acted);
 const sky = new Sky(at("sky"), pick);

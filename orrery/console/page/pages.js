@@ -15,6 +15,8 @@ class Page {
   constructor(service, name, signal, faults) {
     /** `signal` aborts when the user leaves the page. `faults` is the live list that events.js describes. */
     Object.assign(this, { service, name, signal, faults });
+    /** Whether the user may run only the calls that are `for_readers`. A page then offers no others. */
+    this.isReader = "reader" in document.body.dataset;
     this.element = make("div", { className: `${service} ${name}` });
     this.parameters = new URLSearchParams(location.search);
     this.parameters.delete("page");

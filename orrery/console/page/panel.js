@@ -1,4 +1,4 @@
-/** The details of the selected node, or the data of the selected service. */
+/** The details of the selected node, or of the selected service. */
 
 import { isAdmin } from "./api.js";
 import { bytes, make, rate, seconds, table } from "./dom.js";
@@ -51,7 +51,7 @@ export class Panel {
         make("h2", {}, process.node), this.links, this.problem, this.facts, this.peers,
         ...isAdmin ? [this.log.element] : [],
         make("p", {}, make("button", { type: "button", className: "link", onclick: () => this.picked("service", process.service) },
-          `Show the data of ${process.service}`)),
+          `Show the service ${process.service}`)),
       );
     }
     const cut = picture.cuts.filter(([source]) => source === process.node).map(([, target]) => target);

@@ -144,12 +144,13 @@ class RequestsPage {
     this.following?.abort();
     const signal = AbortSignal.any([this.page.signal, (this.following = new AbortController()).signal]);
     const query = new URLSearchParams(FILTERS.map(({ name }) => [name, this.page.parameter(name)]).filter(([, value]) => value));
-    Object.assign(this, { entries: [], isCut: false, overwritten: 0 });
+    Object.assign(this, { entries: [], isCut: false });
     let isFirst = true;
     this.list.element.ariaBusy = true;
     while (!signal.aborted) {
       try {
         if (!this.faults.faults.size) await this.faults.load(signal);
+        this.overwritten = 0;  // A new stream counts from the start of each log.
         await follow(`api/requests?${query}`, (_, batch) => {
           if (signal.aborted) return;
           this.receive(batch, isFirst);

@@ -20,6 +20,7 @@ from urllib.parse import unquote, urlsplit
 
 import msgspec
 
+from cluster.deployment.catalog import SERVICES, import_service_module, protocols_with, services_with_module
 from cluster.pipeline.log_entry import LogEntry
 from cluster.spec import CERTIFICATE_VARIABLES
 from orrery.explore.channel import Message
@@ -240,17 +241,22 @@ def _count_entries(state: State) -> int:
 
 
 def _describe_servers(environment: Mapping[str, str]) -> dict[str, Any]:
-    """Returns the protocol and the login of each port in the cluster's variables. A TLS session cannot be copied."""
+    """Returns the copier and the login of each port in the cluster's variables. A TLS session cannot be copied."""
     if CERTIFICATE_VARIABLES[0] in environment:
         return {}
     servers: dict[str, Any] = {}
+    variables = [variable for spec in SERVICES.values() for variable in spec.environment]
+    stateless = {variable.name for variable in variables if variable.endpoint in protocols_with("stateless")}
     for name, addresses in environment.items():
-        if name.startswith(("AWS_ENDPOINT_URL", "ORRERY_KAFKA_BOOTSTRAP")):
-            servers |= {port: {"protocol": "stateless"} for port in _PORT.findall(addresses)}
-    for name, protocol in (("REDIS_URL", "redis"), ("DATABASE_URL", "postgres"), ("DATABASE_REPLICA_URL", "postgres")):
-        url = urlsplit(environment.get(name, ""))
-        if url.port:
-            user = unquote(url.username or "")
-            password = unquote(url.password or "")
-            servers[str(url.port)] = {"protocol": protocol, "user": user, "password": password}
+        if name in stateless or name.startswith("AWS_ENDPOINT_URL"):
+            servers |= {port: {} for port in _PORT.findall(addresses)}
+    for service in services_with_module("operations.session_copy"):
+        copier = import_service_module(service, "operations.session_copy")
+        names = [each.name for each in SERVICES[service].environment if each.endpoint and not each.takes_all]
+        for name in names:
+            url = urlsplit(environment.get(name, ""))
+            if url.port:
+                user = unquote(url.username or "")
+                password = unquote(url.password or "")
+                servers[str(url.port)] = {"copier": copier.__file__, "user": user, "password": password}
     return servers

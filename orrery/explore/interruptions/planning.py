@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from cluster.pipeline.faults.rule import DELAY, DELAY_S_MAX, KILL_CLIENT, OUTAGE, escape_resource
-from cluster.pipeline.log_entry import LogEntry
+from cluster.pipeline.log_entry import LogEntry, Role
 from cluster.pipeline.request_pattern import RequestPattern
 from orrery.explore.interruptions.experiment import Record, Reference
 from orrery.explore.interruptions.points import (
@@ -21,7 +21,7 @@ from orrery.explore.interruptions.points import (
 )
 from orrery.explore.names import without_generated_parts, without_numbers
 from orrery.explore.observation import Caller, CallRecord, Observation
-from orrery.explore.planning import action_of, find_matches, find_requests_in_test_transactions
+from orrery.explore.planning import action_of, find_matches, find_requests_in_test_transactions, hints_of
 from orrery.explore.results import Interruption
 from orrery.explore.settings import Settings
 from orrery.explore.trial import Trial
@@ -201,6 +201,6 @@ def _format_target(requests: Sequence[LogEntry], fault: str) -> str:
 
 def _name_request(entry: LogEntry) -> str:
     name = f"{entry.protocol}:{entry.operation}"
-    if not entry.resources or entry.operation == "COMMIT":
+    if not entry.resources or hints_of(entry).role == Role.COMMIT:
         return name
     return f"{name} {without_generated_parts(entry.resources[0])}"

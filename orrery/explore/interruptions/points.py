@@ -7,7 +7,8 @@ from collections.abc import Iterable, Iterator
 from operator import attrgetter
 from typing import Literal, NamedTuple, TypeAlias
 
-from cluster.pipeline.log_entry import LogEntry
+from cluster.deployment.catalog import protocols_with
+from cluster.pipeline.log_entry import LogEntry, Role
 from orrery.explore.job_cluster import TIMEOUTS_S
 from orrery.explore.observation import CallRecord, Observation
 from orrery.explore.planning import action_of, hints_of, is_applied_write, is_significant
@@ -15,7 +16,6 @@ from orrery.explore.planning import action_of, hints_of, is_applied_write, is_si
 Cause: TypeAlias = Literal["crash", "error", "race", "expiry"]
 
 _ID_COUNTER = re.compile(r"(?i)(?:^|[^a-z])(?:ids?|seq|sequence)(?:$|[^a-z])")
-_EXISTENCE_CHECKS = frozenset({"EXISTS", "TYPE", "WATCH", "HeadObject"})
 
 
 class Point(NamedTuple):
@@ -35,7 +35,7 @@ def find_positions(run: Observation, call: CallRecord) -> range:
 
 def is_lasting_write(entry: LogEntry) -> bool:
     """Returns whether a request has changed the data. A counter of IDs is no data, because a gap in it is harmless."""
-    is_new_id = entry.operation.startswith("INCR") and any(map(_ID_COUNTER.search, entry.resources))
+    is_new_id = hints_of(entry).role == Role.INCREMENT and any(map(_ID_COUNTER.search, entry.resources))
     return is_significant(entry) and is_applied_write(entry) and not is_new_id
 
 
@@ -49,7 +49,7 @@ def count_writes(requests: Iterable[LogEntry]) -> Counter[tuple[str, str]]:
     """Counts the applied writes, in a form that is equal across runs. A statement can have a generated table name."""
     counts = Counter[tuple[str, str]]()
     for entry in filter(is_lasting_write, requests):
-        action = (entry.protocol, entry.operation) if entry.protocol == "postgres" else action_of(entry)
+        action = (entry.protocol, entry.operation) if entry.protocol in protocols_with("sql") else action_of(entry)
         counts[action] += 1
     return counts
 
@@ -65,7 +65,7 @@ def saves_loaded_object(run: Observation, call: CallRecord) -> bool:
     for earlier in run.calls[: run.calls.index(call)]:
         if earlier.object_id == call.object_id and earlier.function.endswith(".__init__"):
             requests = _list_significant_requests(run, earlier)
-            loaded = _name_resources(entry for entry in requests if entry.operation not in _EXISTENCE_CHECKS)
+            loaded = _name_resources(entry for entry in requests if hints_of(entry).role != Role.PROBE)
             loaded -= _name_resources(filter(is_write, requests))
     return bool(loaded) and _name_resources(_list_significant_requests(run, call)) <= loaded
 
@@ -125,20 +125,20 @@ def _find_race_points(run: Observation, positions: range) -> Iterator[Point]:
 
 
 def _find_expiry_points(run: Observation, positions: range) -> Iterator[Point]:
-    """Yields the first write to each Redis key that the call has read, and that had a TTL before the call.
+    """Yields the first write to each key that the call has read, and that had a TTL before the call.
 
     Such a TTL can end at any moment. One that the call has set itself ends only in a long pause, which is another bug.
     """
     expiring = set()
     for entry in run.requests[: positions.start]:
-        if entry.protocol == "redis" and 0 < hints_of(entry).expiry_s < TIMEOUTS_S:
-            expiring.update(entry.resources)
-    reads: dict[str, int] = {}
+        if entry.protocol in protocols_with("keys") and 0 < hints_of(entry).expiry_s < TIMEOUTS_S:
+            expiring |= _name_resources([entry])
+    reads: dict[tuple[str, str], int] = {}
     for position in positions:
         entry = run.requests[position]
-        if entry.protocol != "redis" or not is_significant(entry):
+        if not is_significant(entry):
             continue
-        for key in sorted(expiring.intersection(entry.resources)):
+        for key in sorted(expiring & _name_resources([entry])):
             if not is_write(entry):
                 reads[key] = position
                 continue
@@ -148,10 +148,10 @@ def _find_expiry_points(run: Observation, positions: range) -> Iterator[Point]:
 
 
 def _is_same_pipeline(run: Observation, earlier: int, later: int) -> bool:
-    """Returns whether two Redis commands were sent by one write to the socket, which no crash can divide."""
+    """Returns whether two requests were sent by one write to the socket, which no crash can divide."""
     first = run.requests[earlier]
     second = run.requests[later]
-    if first.protocol != "redis" or first.connection != second.connection:
+    if first.protocol not in protocols_with("pipelined") or first.connection != second.connection:
         return False
     _, _, port = first.connection.rpartition(":")
     send_times = run.send_times.get(int(port), [])

@@ -4,12 +4,13 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from cluster.pipeline.log_entry import LogEntry
-from orrery.explore.evidence import OVERWRITING_COMMANDS, accumulates
+from cluster.deployment.catalog import protocols_with
+from cluster.pipeline.log_entry import LogEntry, Role
+from orrery.explore.evidence import accumulates
 from orrery.explore.interruptions.experiment import Record, Result
 from orrery.explore.interruptions.points import count_writes, is_lasting_write
 from orrery.explore.names import without_generated_parts, without_numbers
-from orrery.explore.planning import is_significant, outlasts_expiry
+from orrery.explore.planning import hints_of, is_significant, outlasts_expiry
 from orrery.explore.results import FINDING_OUTCOMES, Difference, RunOutcome
 from orrery.explore.state.comparison import LONGER_LOG, Expectation, find_log_additions, is_leftover
 from orrery.explore.state.deadlines import PENDING_DEADLINE, count_deadlines
@@ -136,7 +137,7 @@ def _list_entries(state: State | None) -> list[tuple[str, Mapping[str, object]]]
 def _list_permanent_keys(record: Record) -> set[str]:
     entries = _list_entries(record.state)
     expiring = {place for place, fields in entries if fields.get("has_ttl")}
-    return {place for place, _ in entries if place.startswith("redis:")} - expiring
+    return {place for place, _ in entries if place.partition(":")[0] in protocols_with("keys")} - expiring
 
 
 def _find_losses(record: Record, once: Sequence[Record]) -> list[Difference]:
@@ -234,15 +235,15 @@ def _obtains_something(result: Result, alone: Record) -> bool:
 
 
 def _are_overwritten_values(differences: Sequence[Difference], alone: Record) -> bool:
-    """Returns whether the differences are values of Redis keys that the call only overwrites.
+    """Returns whether the differences are values of keys that the call only overwrites.
 
     Any other command, such as INCRBY, RPUSH or a script, can depend on the earlier value, as a read does.
     """
     overwritten = set()
     used = set()
     for entry in filter(is_significant, alone.second_requests):
-        places = {f"redis:{mask_text(key, masks_ids=False)}" for key in entry.resources}
-        if entry.operation in OVERWRITING_COMMANDS:
+        places = {f"{entry.protocol}:{mask_text(key, masks_ids=False)}" for key in entry.resources}
+        if hints_of(entry).role == Role.OVERWRITE:
             overwritten |= places
         else:
             used |= places
@@ -292,7 +293,7 @@ def _has_only_abandoned_entries(
     record: Record, differences: Sequence[Difference], once: Sequence[Record], twice: Sequence[Record]
 ) -> bool:
     """Returns whether a call that creates something each time has only left a partial copy, or an unused object."""
-    if all(difference.place.startswith("s3:") for difference in differences):
+    if all(difference.place.partition(":")[0] in protocols_with("blobs") for difference in differences):
         return record.entry_count > once[0].entry_count
     creates_entries = twice[0].entry_count > once[0].entry_count
     if not creates_entries:
@@ -306,7 +307,7 @@ def _has_only_abandoned_entries(
 
 def _has_only_temporary_keys(record: Record, once: Sequence[Record]) -> bool:
     """Returns whether a call that renames a key has only left keys whose names its repeat does not use."""
-    if not any(entry.operation in ("RENAME", "RENAMENX") for entry in record.second_requests):
+    if not any(hints_of(entry).role == Role.RENAME for entry in record.second_requests):
         return False
     return _is_correct_without(_name_abandoned_keys(record), record, once)
 
@@ -316,7 +317,7 @@ def _name_abandoned_keys(record: Record) -> set[str]:
 
 
 def _is_correct_without(keys: set[str], record: Record, once: Sequence[Record]) -> bool:
-    """Returns whether the state is that of one call, apart from some Redis keys."""
+    """Returns whether the state is that of one call, apart from some keys."""
     assert record.state is not None
     services = {}
     for name, service in record.state.services.items():
@@ -326,8 +327,9 @@ def _is_correct_without(keys: set[str], record: Record, once: Sequence[Record]) 
 
 
 def _name_keys(requests: Iterable[LogEntry]) -> set[str]:
-    """Returns the places of the requests' Redis keys, without their databases."""
-    return {f"redis:{key}" for entry in requests if entry.protocol == "redis" for key in entry.resources}
+    """Returns the places of the requests' keys, without their databases."""
+    protocols = protocols_with("keys")
+    return {f"{entry.protocol}:{key}" for entry in requests if entry.protocol in protocols for key in entry.resources}
 
 
 def _name_writes(requests: Sequence[LogEntry]) -> set[tuple[str, ...]]:

@@ -1,6 +1,7 @@
 """Gives a fork its own connections, file offsets, event loop and executor threads, without any client library's help.
 
 Each descriptor keeps its number, so the objects that use it need no change. This requires Linux.
+A service's `operations/session_copy.py` copies its sessions. It must run on Python 3.8, and import nothing of Orrery.
 """
 
 from __future__ import annotations
@@ -15,13 +16,12 @@ import threading
 from collections.abc import Iterator, Mapping
 from concurrent.futures import thread as executors
 from contextlib import closing, suppress
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
-from .server_sessions import copy_postgres_session, copy_redis_session
-
 CONNECT_S_MAX = 10.0
-_SESSION_COPIERS = {"postgres": copy_postgres_session, "redis": copy_redis_session}
 _EPOLL_REGISTRATION = re.compile(r"^tfd: *(\d+) events: *([0-9a-f]+)", re.MULTILINE)
 
 
@@ -35,9 +35,9 @@ class Inheritance:
         self._workers = [each for each in threads if getattr(each, "_target", None) is executors._worker]
 
     def separate(self, servers: Mapping[str, Any]) -> None:
-        """Runs in the fork. `servers` has the protocol and the login of each port that accepts plain connections.
+        """Runs in the fork. `servers` has the copier and the login of each port that accepts plain connections.
 
-        Raises OSError or UncommittedWrites.
+        Raises OSError, or NotImplementedError with a phrase about the call if a session's state cannot be copied.
         """
         for descriptor in _find_descriptors("socket:"):
             _reconnect(descriptor, servers)
@@ -115,8 +115,10 @@ def _copy_connection(shared: _socket.socket, address: Any, server: Mapping[str, 
     connection.settimeout(CONNECT_S_MAX)
     connection.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
     connection.connect(address)
-    if copy_session := _SESSION_COPIERS.get(server["protocol"]):
-        copy_session(shared, connection, server["user"], server["password"])
+    if "copier" in server:
+        copier = ModuleType("session_copy")
+        SourceFileLoader(copier.__name__, server["copier"]).exec_module(copier)
+        copier.copy_session(shared, connection, server["user"], server["password"])
     return connection
 
 

@@ -26,7 +26,6 @@ import pytest
 from .calls import Call, CallTracer, Result
 from .connection import DIES, Connection, read_clock
 from .isolation import Inheritance
-from .server_sessions import UncommittedWrites
 
 HOLD_POLL_S = 0.01
 PAUSE_S_MAX = 0.01
@@ -135,8 +134,8 @@ class Experiment(CallTracer):
     def _prepare_twin(self, inheritance: Inheritance) -> Result:
         try:
             inheritance.separate(self._instruction["servers"])
-        except UncommittedWrites:
-            return Result("starts in a transaction that has uncommitted changes")
+        except NotImplementedError as error:
+            return Result(str(error))
         except Exception as error:  # noqa: BLE001 - the test may have replaced any function
             return Result(f"has connections that cannot be copied ({type(error).__name__})")
         if self._instruction["shortens_pauses"]:

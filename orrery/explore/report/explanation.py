@@ -3,10 +3,10 @@
 import shlex
 from typing import NamedTuple
 
+from cluster.deployment.catalog import protocols_with
 from cluster.pipeline.faults.rule import DELAY_KINDS, KILL_KINDS, OUTAGE, SILENCE, FaultKind, Rule, unescape_resource
-from cluster.pipeline.log_entry import LogEntry
-from orrery.explore.planning import ACKNOWLEDGEMENTS, hints_of, is_applied_write, is_same_request, outlasts_expiry
-from orrery.explore.polls import POPS
+from cluster.pipeline.log_entry import LogEntry, Role
+from orrery.explore.planning import hints_of, is_applied_write, is_same_request, outlasts_expiry
 from orrery.explore.report.interruptions import describe_interruption
 from orrery.explore.results import Rerun
 
@@ -130,7 +130,6 @@ SWALLOWED = Cause(
 )
 REPETITIONS = frozenset({APPLIED_TWICE, COMMITTED_TWICE, CALLED_TWICE, RETRY_SAW_FIRST_ATTEMPT})
 """The causes in which a request was applied, and then sent again."""
-_MOVES = frozenset({"BLMOVE", "BRPOPLPUSH", "LMOVE", "RPOPLPUSH"})
 _INTERRUPTION_CAUSES = {"race": RACE, "expiry": RECREATED}
 _CAUSES: dict[FaultKind, Cause] = {
     "partial": Cause(
@@ -217,7 +216,7 @@ def _find_cause_of_wrong_result(rerun: Rerun, rule: Rule, faulted: LogEntry | No
     if cause := _find_cause_of_missing_element(rule, faulted):
         return cause
     if rerun.was_applied_twice and rerun.was_retried:
-        return COMMITTED_TWICE if faulted is not None and faulted.protocol == "postgres" else APPLIED_TWICE
+        return COMMITTED_TWICE if faulted is not None and faulted.protocol in protocols_with("sql") else APPLIED_TWICE
     # A request is logged with the time of its arrival, so those up to the faulted one began before the fault.
     position = 0 if faulted is None else rerun.requests.index(faulted)
     has_expired = outlasts_expiry(rerun.requests[: position + 1], rule.delay_s)
@@ -232,7 +231,7 @@ def _find_cause_of_wrong_result(rerun: Rerun, rule: Rule, faulted: LogEntry | No
             return ROLLED_BACK
         may_have_written = faulted is None or is_applied_write(faulted)
         if is_applied and may_have_written:
-            is_function_call = faulted is not None and (faulted.protocol, faulted.operation) == ("postgres", "SELECT")
+            is_function_call = faulted is not None and hints_of(faulted).role == Role.QUERY
             return CALLED_TWICE if is_function_call else RETRY_SAW_FIRST_ATTEMPT
     if is_delay:
         return SLOW
@@ -240,7 +239,7 @@ def _find_cause_of_wrong_result(rerun: Rerun, rule: Rule, faulted: LogEntry | No
         return RETRY_WAS_NOT_ENOUGH
     applied_count = position + 1 if is_applied else position
     writes = [entry for entry in rerun.requests[:applied_count] if is_applied_write(entry)]
-    if any(entry.operation in ACKNOWLEDGEMENTS for entry in writes):
+    if any(hints_of(entry).role == Role.ACKNOWLEDGE for entry in writes):
         return ACKNOWLEDGED_EARLY
     if faulted in writes:
         return UNKNOWN_OUTCOME
@@ -267,14 +266,15 @@ def _find_cause_of_missing_element(rule: Rule, faulted: LogEntry | None) -> Caus
     """Returns the cause if the response to a pop or a move was lost. A retry gets another element, or none."""
     if faulted is None or not is_applied_write(faulted) or rule.kind in DELAY_KINDS:
         return None
-    if faulted.operation in POPS:
+    if hints_of(faulted).role == Role.POP:
         return LOST_ELEMENT
-    return STRANDED_ELEMENT if faulted.operation in _MOVES else None
+    return STRANDED_ELEMENT if hints_of(faulted).role == Role.MOVE else None
 
 
 def _rolls_back(faulted: LogEntry) -> bool:
     """Returns whether a request's error or lost connection has ended a transaction without a commit."""
-    return hints_of(faulted).is_in_transaction or (faulted.operation == "COMMIT" and not hints_of(faulted).is_applied)
+    hints = hints_of(faulted)
+    return hints.is_in_transaction or (hints.role == Role.COMMIT and not hints.is_applied)
 
 
 def _was_overtaken(rerun: Rerun, position: int, delay_s: float) -> bool:

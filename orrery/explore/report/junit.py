@@ -5,7 +5,7 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from orrery.explore.report.explanation import describe, find_cause
 from orrery.explore.report.grouping import Group
-from orrery.explore.report.summary import Summary, format_count
+from orrery.explore.report.summary import INCOMPLETE, Summary, format_count
 from orrery.explore.report.text import format_group
 
 _NOT_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -39,9 +39,9 @@ def render_junit(summary: Summary) -> str:
         name = format_count(exploration.unexplored, "planned rerun")
         case = SubElement(suite, "testcase", classname="orrery explore", name=name)
         SubElement(case, "skipped", message=exploration.stop_reason)
-    if summary.problem:
+    if summary.problem or summary.exit_code == INCOMPLETE:
         case = SubElement(suite, "testcase", classname="orrery explore", name="exploration")
-        SubElement(case, "error", message=summary.problem)
+        SubElement(case, "error", message=summary.problem or summary.gap)
     suite.set("tests", str(len(suite)))
     for attribute, tag in (("failures", "failure"), ("errors", "error"), ("skipped", "skipped")):
         suite.set(attribute, str(len(suite.findall(f"testcase/{tag}"))))

@@ -17,7 +17,7 @@ from orrery.explore.report.text import print_report
 from orrery.explore.results import Exploration
 from plugin.errors import OperatorError
 
-REPORT_OPTIONS = ("json", "html", "junit", "no_values", "accepted", "accept")
+REPORT_OPTIONS = ("json", "html", "junit", "no_values", "accepted", "accept", "allow_incomplete")
 """The options that `add_report_arguments` declares, and `Reporter` takes."""
 
 
@@ -31,6 +31,9 @@ def add_report_arguments(command: argparse.ArgumentParser) -> None:
     )
     command.add_argument("--accepted", metavar="FILE", help=f"the file of accepted findings (default: {DEFAULT_NAME})")
     command.add_argument("--accept", action="store_true", help="add this exploration's findings to that file")
+    command.add_argument(
+        "--allow-incomplete", action="store_true", help="exit with 0 instead of 3 if a part of the plan was left out"
+    )
 
 
 class Reporter:
@@ -45,11 +48,13 @@ class Reporter:
         no_values: bool = False,
         accepted: str | None = None,
         accept: bool = False,
+        allow_incomplete: bool = False,
     ) -> None:
         """Reads the accepted findings, and replaces earlier reports, so that an unusable file fails at once."""
         self._prints_json = json
         self._shows_values = not no_values
         self._accepts = accept
+        self._allows_incomplete = allow_incomplete
         self._accepted = AcceptedFindings(Path(accepted or DEFAULT_NAME), must_exist=bool(accepted) and not accept)
         self._files = [(Path(name), render) for name, render in ((html, render_page), (junit, render_junit)) if name]
         paths = [os.path.realpath(path) for path, _ in self._files if not is_stream(path)]
@@ -87,4 +92,6 @@ class Reporter:
 
     def _summarize(self, exploration: Exploration) -> Summary:
         accepted_reason = partial(self._accepted.reason, command=shlex.join(exploration.command))
-        return Summary(exploration, accepted_reason, shows_values=self._shows_values)
+        return Summary(
+            exploration, accepted_reason, shows_values=self._shows_values, allows_incomplete=self._allows_incomplete
+        )

@@ -11,6 +11,7 @@ from runtime.terminal import format_elapsed
 CLEAN = 0
 HAS_FINDINGS = 1
 NOT_EXPLORED = 2
+INCOMPLETE = 3
 
 DATA_NOTICE = "This report contains data of the tests; --no-values omits it."
 
@@ -19,10 +20,16 @@ class Summary:
     """An exploration as the reports show it."""
 
     def __init__(
-        self, exploration: Exploration, accepted_reason: Callable[[Rerun], str | None], *, shows_values: bool = True
+        self,
+        exploration: Exploration,
+        accepted_reason: Callable[[Rerun], str | None],
+        *,
+        shows_values: bool = True,
+        allows_incomplete: bool = False,
     ) -> None:
         self.exploration = exploration
         self.shows_values = shows_values
+        self._allows_incomplete = allows_incomplete
         self.reruns = sorted(map(replace, exploration.reruns), key=lambda rerun: (rerun.test, rerun.rule))
         """Copies of all reruns. The following lists refer to them."""
         self.accepted: list[tuple[Rerun, str]] = []
@@ -65,10 +72,7 @@ class Summary:
 
     @property
     def gap(self) -> str:
-        """The part of the plan that did not run, or an empty string. Unlike `problem`, it leaves the exit code alone.
-
-        The plan of a large suite never fits into a budget, and such a suite must still be able to pass in CI.
-        """
+        """The part of the plan that did not run, or an empty string. Unlike `problem`, a user can accept it."""
         exploration = self.exploration
         gaps = []
         if exploration.unexplored:
@@ -83,6 +87,8 @@ class Summary:
             return HAS_FINDINGS
         if self.problem:
             return NOT_EXPLORED
+        if self.gap and not self._allows_incomplete:
+            return INCOMPLETE
         return CLEAN
 
     def partly_explored_tests(self) -> Iterator[tuple[str, str]]:
@@ -103,7 +109,8 @@ class Summary:
         if exploration.stop_reason and exploration.stop_reason != self.problem:
             lines.append(f"The exploration stopped early: {exploration.stop_reason}.")
         if self.gap and not self.problem:
-            lines.append(f"The result is incomplete: {self.gap}.")
+            advice = " --allow-incomplete accepts that." if self.exit_code == INCOMPLETE else ""
+            lines.append(f"The result is incomplete: {self.gap}.{advice}")
         if self.accepted:
             lines.append(f"{format_count(len(self.accepted), 'accepted result')} not shown.")
         if self.findings:

@@ -10,8 +10,9 @@ from functools import cache
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from cluster.pipeline import DENIED, OK, ClientRequest, Pipeline
+from cluster.pipeline import DENIED, OK, Pipeline
 from cluster.pipeline.core import UNKNOWN
+from cluster.stream.codec import StreamRequest
 from net.bearer import INTERNAL_CLIENT
 from services.broker.api.outcomes import outcome_of_response
 from services.broker.catalog import Catalog
@@ -57,7 +58,7 @@ class KafkaOperations:
         self.unknown = self.protocol.operation(UNKNOWN)
 
 
-class KafkaClientRequest(ClientRequest):
+class KafkaClientRequest(StreamRequest):
     """A Kafka request in the pipeline. Its `outcome` is set as soon as it is known, before `finish`."""
 
     client_id = ""
@@ -68,8 +69,6 @@ class KafkaClientRequest(ClientRequest):
     fault_profile: "FaultProfile | None" = None
     """Set only while the pipeline has a fault injector, as is `size_bytes`."""
     size_bytes = 0
-    outlasts_connection = False
-    """Set for an `acks=0` Produce that a fault rule may hold back. Its client disconnects without waiting for it."""
     _denials: frozenset[str] = frozenset()
 
     def __init__(self, operations: KafkaOperations, api_key: int, connection: str) -> None:

@@ -134,7 +134,7 @@ class ConfigsApi:
             _broker_config_entry(
                 definition.broker_name,
                 definition.type,
-                definition.default,
+                node.topic_defaults.get(definition.name, definition.default),
                 f"Default for the topic setting {definition.name}. {definition.documentation}",
                 ConfigSource.DEFAULT,
             )
@@ -197,6 +197,7 @@ class ConfigsApi:
                 configs = apply_config_changes(topic.configs if keep else {}, changes)
             except ValueError as error:
                 return ErrorCode.INVALID_REQUEST, str(error)
+            configs = {**self._node.topic_defaults, **configs}
             changed = dict(configs.items() - topic.configs.items())
             reason = config_validation_error(configs) or min_isr_error(len(self._node.numbers()), changed)
             if reason:

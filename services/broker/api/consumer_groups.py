@@ -1,6 +1,6 @@
 """The APIs of the consumer group protocol (KIP-848): ConsumerGroupHeartbeat and ConsumerGroupDescribe."""
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Iterable
 
 from services.broker.api.acls import GROUP_OPERATIONS
 from services.broker.api.route import RequestContext
@@ -20,8 +20,6 @@ from services.broker.wire.messages.groups import (
     DescribedAssignment,
 )
 
-CONSUMER_GROUPS = "consumer-groups"
-"""The name of the feature that comprises the command `UpdateMembers`."""
 CLASSIC_MEMBER = 0
 CONSUMER_MEMBER = 1
 """The member types of ConsumerGroupDescribe (KIP-1099)."""
@@ -32,13 +30,9 @@ _DescribedGroup = ConsumerGroupDescribeResponse.Group
 class ConsumerGroupsApi:
     """Handles the requests of KIP-848 for the groups that this broker coordinates."""
 
-    def __init__(
-        self, node: BrokerNode, coordinator: GroupCoordinator, is_supported: Callable[[str], Awaitable[bool]]
-    ) -> None:
-        """Creates the API. `is_supported` returns whether all brokers support a feature."""
+    def __init__(self, node: BrokerNode, coordinator: GroupCoordinator) -> None:
         self._node = node
         self._coordinator = coordinator
-        self._is_supported = is_supported
         self._matcher = TopicMatcher(node.catalog)
 
     async def heartbeat(
@@ -48,9 +42,6 @@ class ConsumerGroupsApi:
             call.client_request.is_write = True
         try:
             _validate_heartbeat(request, call.version)
-            if request.member_epoch == JOIN_EPOCH and not await self._is_supported(CONSUMER_GROUPS):
-                message = "group.protocol=consumer is available once all brokers are upgraded."
-                raise KafkaApiError(ErrorCode.UNSUPPORTED_VERSION, message)
             await self._node.refresh_catalog_if_unknown((name, 0) for name in request.subscribed_topic_names or ())
             sender = HeartbeatSender(
                 request.member_id or self._node.random.bytes(16).hex(),

@@ -2,23 +2,19 @@
 
 import asyncio
 import struct
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cache, partial
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec.structs import astuple
 
 from cluster.pipeline import Pipeline
+from cluster.stream.codec import Result
 from services.broker.api.client_requests import KafkaClientRequest
+from services.broker.api.frames import with_length
 from services.broker.api.pacing import RequestPacer
-from services.broker.api.route import (
-    ApiRoute,
-    DeferredResponse,
-    FaultWrapper,
-    KafkaSession,
-    RequestContext,
-)
+from services.broker.api.route import ApiRoute, DeferredResponse, FaultWrapper, KafkaSession, RequestContext
 from services.broker.errors import ErrorCode
 from services.broker.wire.codec import (
     Buffer,
@@ -48,8 +44,6 @@ LARGE_RESPONSE_ENTRIES = 200
 
 REQUEST_HEADER = struct.Struct(">hhi")
 _INT16 = struct.Struct(">h")
-EncodedResult: TypeAlias = list[Buffer] | Callable[[], Coroutine[Any, Any, list[Buffer] | None]] | None
-"""An encoded response, a function that produces it later, or None if the client expects no response."""
 
 
 class UnsupportedVersion(MalformedMessage):
@@ -86,7 +80,7 @@ class Dispatcher:
             advertised.append(ApiVersionsResponse.ApiKey(api.key, version_min, version_max))
         self._versions = ApiVersionsResponse(api_keys=advertised)
 
-    async def dispatch(self, frame: memoryview, request: KafkaClientRequest, client: Client) -> EncodedResult:
+    async def dispatch(self, frame: memoryview, request: KafkaClientRequest, client: Client) -> Result:
         """Handles the request in `frame`. Raises MalformedMessage, and the handler's exceptions."""
         key, version, correlation = REQUEST_HEADER.unpack_from(frame)
         if key == API_VERSIONS:
@@ -158,7 +152,7 @@ class Dispatcher:
         if response.error_code:
             request.record_response(response, 0)
         version = 0 if response.error_code else call.version
-        return encode(response, version, _response_writer(correlation))
+        return with_length(encode(response, version, _response_writer(correlation)))
 
 
 def _response_writer(correlation: int) -> MessageWriter:
@@ -187,7 +181,7 @@ def _encode_response(
     writer = _response_writer(correlation)
     if version >= response.api.flexible:
         writer.tail.append(0)  # No tagged fields in the header.
-    return encode(response, version, writer)
+    return with_length(encode(response, version, writer))
 
 
 async def _encode_deferred_response(

@@ -8,6 +8,7 @@ import struct
 
 from runtime.read_buffer import shared_read_buffer
 from services.broker.api.oversized_produce import OversizedProduceReader
+from services.broker.wire.codec import Buffer
 
 READ_BYTES = 256 * 1024
 """Maximum bytes per socket read for small frames."""
@@ -24,6 +25,11 @@ PRODUCE = b"\0\0"
 """The encoded API key of a Produce request."""
 
 _SIZE = struct.Struct(">i")
+
+
+def with_length(parts: list[Buffer]) -> list[Buffer]:
+    """Returns the frame of an encoded response."""
+    return [_SIZE.pack(sum(map(len, parts))), *parts]
 
 
 class FrameReader:

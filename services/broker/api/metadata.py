@@ -6,6 +6,8 @@ Each request first refreshes the local catalog, so a topic created on one broker
 import asyncio
 import heapq
 from collections.abc import Iterable, Iterator
+from copy import copy
+from typing import NamedTuple
 
 import msgspec
 
@@ -21,7 +23,7 @@ from services.broker.shard.partitions import log_name
 from services.broker.topics.creation import create_topic
 from services.broker.topics.names import INTERNAL_TOPICS, name_validation_error
 from services.broker.topics.placement import REPLICAS_MIN, replica_set_of, reported_replicas
-from services.broker.wire.codec import NO_UUID
+from services.broker.wire.codec import NO_UUID, ReusedArray
 from services.broker.wire.messages.cluster import (
     DescribeClusterRequest,
     DescribeClusterResponse,
@@ -36,12 +38,24 @@ AUTO_CREATE_TOPICS_MAX = 100
 PAGE_PARTITIONS_MAX = 2000
 SORTED_RUN_NAMES = 10_000
 """The number of names that are sorted without yielding."""
+RESPONSES_PER_ITERATION_MAX = 2
+"""The Metadata responses that are started in one iteration of the event loop. Clients repeat the request while a shard
+has no leader. Serving them all in each iteration would delay Raft's messages until the election times out.
+"""
 BROKER_ENDPOINT_TYPE = 1
 """The broker endpoint type of DescribeCluster. There are no separate controller processes."""
 
 _TopicMetadata = MetadataResponse.Topic
 _MISSING_SHARD = _TopicMetadata.Partition(error_code=ErrorCode.LEADER_NOT_AVAILABLE, leader_id=-1)
 """The metadata of a partition that was created while `broker.shards` was higher."""
+
+
+class _CachedTopic(NamedTuple):
+    """The metadata of a topic's partitions."""
+
+    fields: list[object]
+    """Copies of the topic's fields, which the catalog changes in place."""
+    partitions: ReusedArray[_TopicMetadata.Partition]
 
 
 class MetadataApi:
@@ -51,17 +65,25 @@ class MetadataApi:
         self._node = node
         self._config = config
         self._cluster_id = cluster_id
+        self._turns = asyncio.Semaphore(RESPONSES_PER_ITERATION_MAX)
+        self._cache: dict[bytes, _CachedTopic] = {}
+        """The partitions by topic ID. After a failover, all clients request the same metadata at once."""
+        self._cache_inputs: object = None
+        """The state from which the cached partitions were derived."""
 
     async def metadata(self, request: MetadataRequest, call: RequestContext) -> MetadataResponse:
         await self._node.refresh_catalog()
+        await self._turns.acquire()
+        asyncio.get_running_loop().call_soon(self._turns.release)
         operations = TOPIC_OPERATIONS if request.include_topic_authorized_operations else OPERATIONS_NOT_REQUESTED
-        leaders = self._shard_metadata()
         # Version 0 requests all topics with an empty list.
         wants_all_topics = request.topics is None or (call.version == 0 and not request.topics)
         if wants_all_topics:
             resolved: list[Topic | _TopicMetadata] = list(self._node.catalog.topics.values())
         else:
             resolved = await self._resolve_topics(request, call)
+        leaders = self._shard_metadata()
+        cache = self._current_cache(leaders)
         brokers = [MetadataResponse.Broker(*broker) for broker in self._live_broker_endpoints(call)]
         controller_id = self._controller_id()
         topics = []
@@ -69,13 +91,20 @@ class MetadataApi:
             if not isinstance(topic, Topic):  # The error entry of an unresolved topic.
                 topics.append(topic)
                 continue
-            partitions = await self._partition_metadata(topic, range(len(topic.shards)), leaders, call.pacer)
+            cached = cache.get(topic.id)
+            fields = [copy(field) for field in msgspec.structs.astuple(topic)]
+            if cached is not None and cached.fields == fields:
+                await call.pacer.count(len(cached.partitions))
+            else:
+                partitions = await self._partition_metadata(topic, range(len(topic.shards)), leaders, call.pacer)
+                cached = _CachedTopic(fields, ReusedArray(partitions))
+                cache[topic.id] = cached
             topics.append(
                 _TopicMetadata(
                     name=topic.name,
                     topic_id=topic.id,
                     is_internal=topic.name in INTERNAL_TOPICS,
-                    partitions=partitions,
+                    partitions=cached.partitions,
                     topic_authorized_operations=operations,
                 )
             )
@@ -204,6 +233,15 @@ class MetadataApi:
         for name, (error, _) in zip(missing, outcomes, strict=False):
             errors[name] = error
         return errors
+
+    def _current_cache(self, leaders: dict[int, _TopicMetadata.Partition]) -> dict[bytes, _CachedTopic]:
+        """Returns the cache, which is replaced by an empty one if any of its inputs has changed."""
+        node = self._node
+        inputs = (node.catalog.version, leaders, len(node.numbers()), dict(node.copying))
+        if inputs != self._cache_inputs:
+            self._cache_inputs = inputs
+            self._cache = {}
+        return self._cache
 
     def _shard_metadata(self) -> dict[int, _TopicMetadata.Partition]:
         """Returns the metadata that the partitions of each shard share, by shard number."""

@@ -35,7 +35,7 @@ class ProduceApi:
         self._gaps = SequenceGapTracker()
         self.errors: Counter[int] = Counter()
         """The number of partition batches that failed, by error code."""
-        self._appenders = [Appender(shard, node.now_ms) for shard in node.shards]
+        self._appenders = [Appender(shard, node.now_ms, node.clock_offset_ms) for shard in node.shards]
 
     async def produce(self, request: ProduceRequest, call: RequestContext) -> HandlerResult:
         """Handles Produce, and returns once all batches are queued in log order. The response is sent when a quorum has
@@ -91,7 +91,8 @@ class ProduceApi:
         topic, shard = self._find_leader_shard(name, number)
         if reason := self._node.disk_full_reason():
             raise KafkaApiError(ErrorCode.KAFKA_STORAGE_ERROR, reason)
-        batch = await self._validator.validate(records, TopicSettings.for_topic(topic), self._node.now_ms())
+        settings = TopicSettings.for_topic(topic).with_clock_offset(self._node.clock_offset_ms())
+        batch = await self._validator.validate(records, settings, self._node.now_ms())
         # The topic or its leader may have changed during validation.
         topic, shard = self._find_leader_shard(name, number)
         self._gaps.check_order(name, number, batch, shard.partitions.get(topic.id, number))

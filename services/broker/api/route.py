@@ -6,13 +6,14 @@ A broker API is an object with one method per request type, selected by the anno
         async def fetch(self, request: FetchRequest, call: RequestContext) -> FetchResponse: ...
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
+from cluster.stream.codec import ClientConnection
 from services.broker.api.client_requests import KafkaClientRequest
+from services.broker.api.frames import FrameReader
 from services.broker.api.pacing import RequestPacer
 from services.broker.catalog import BrokerRecord
 from services.broker.wire.codec import KafkaMessage, KafkaRequest
@@ -37,16 +38,6 @@ class UnackedRequestError(Exception):
     def __init__(self, response: KafkaMessage) -> None:
         self.response = response
         """The response with the error codes, which is not sent."""
-
-
-class ClientConnection(Protocol):
-    """The operations of a Kafka connection that its session uses."""
-
-    def limit_frames(self, *, is_limited: bool) -> None: ...
-
-    def close_gracefully(self) -> object: ...
-
-    def abort(self) -> None: ...
 
 
 class KafkaSession(Protocol):
@@ -74,7 +65,7 @@ class KafkaSession(Protocol):
     def close(self) -> None: ...
 
 
-SessionFactory: TypeAlias = Callable[[ClientConnection, asyncio.BaseTransport], KafkaSession]
+SessionFactory: TypeAlias = Callable[[ClientConnection, FrameReader], KafkaSession]
 
 
 class RequestContext(msgspec.Struct, frozen=True):

@@ -10,6 +10,7 @@ next one reach the partition. That batch must fail with a retriable error too:
 
 import asyncio
 from collections import OrderedDict
+from dataclasses import dataclass
 
 from services.broker.errors import ErrorCode, KafkaApiError
 from services.broker.shard.partitions import Partition
@@ -25,11 +26,23 @@ RETRIABLE_ERRORS = (
 )
 RETRY_WAIT_S = 5.0
 """Seconds for which the broker awaits the retry of a failed batch."""
+FOLLOWING_BATCHES_MAX = 4
+"""The batches that a producer can have in flight behind a failed one. A slow broker reads them after RETRY_WAIT_S."""
 GAPS_MAX = 10_000
 """The maximum number of tracked gaps in producer sequence numbers. The oldest is evicted first."""
 
 _Key = tuple[str, int, int, int]
 """Topic, partition, producer ID and producer epoch."""
+
+
+@dataclass(slots=True)
+class _Gap:
+    """A failed batch whose retry the broker awaits."""
+
+    sequence: int
+    until_s: float
+    rejections: int = 0
+    """The number of later batches that were rejected because of it."""
 
 
 class _EarlierBatchError(KafkaApiError):
@@ -41,8 +54,8 @@ class SequenceGapTracker:
     """Tracks each producer's first failed batch until it is retried."""
 
     def __init__(self) -> None:
-        self._first_failed: OrderedDict[_Key, tuple[int, float]] = OrderedDict()
-        """The base sequence number and retry deadline of the first failed batch, by producer and partition."""
+        self._first_failed: OrderedDict[_Key, _Gap] = OrderedDict()
+        """The first failed batch, by producer and partition."""
 
     def check_order(self, topic: str, number: int, batch: memoryview, partition: Partition | None) -> None:
         """Raises KafkaApiError if a producer without a batch in the partition must first retry an earlier one."""
@@ -54,6 +67,7 @@ class SequenceGapTracker:
         if sequence is None or sequence == header.base_sequence:
             self._first_failed.pop(key, None)
         elif sequence < header.base_sequence and not _knows_next_sequence(partition, header.producer_id):
+            self._first_failed[key].rejections += 1
             raise _EarlierBatchError
 
     def on_failure(self, topic: str, number: int, records: Buffer | None, error: KafkaApiError) -> KafkaApiError:
@@ -64,17 +78,21 @@ class SequenceGapTracker:
         key = _producer_key(topic, number, header)
         sequence = self._awaited_sequence(key)
         if error.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER and sequence is not None:
+            self._first_failed[key].rejections += 1
             return _EarlierBatchError()
         if error.code in RETRIABLE_ERRORS and header.producer_id != NO_PRODUCER:
             first = header.base_sequence if sequence is None else min(sequence, header.base_sequence)
-            self._first_failed[key] = first, asyncio.get_running_loop().time() + RETRY_WAIT_S
+            self._first_failed[key] = _Gap(first, asyncio.get_running_loop().time() + RETRY_WAIT_S)
             if len(self._first_failed) > GAPS_MAX:
                 self._first_failed.popitem(last=False)
         return error
 
     def _awaited_sequence(self, key: _Key) -> int | None:
-        sequence, until_s = self._first_failed.get(key, (None, 0.0))
-        return sequence if asyncio.get_running_loop().time() < until_s else None
+        gap = self._first_failed.get(key)
+        if gap is None:
+            return None
+        is_overdue = asyncio.get_running_loop().time() >= gap.until_s
+        return None if is_overdue and gap.rejections >= FOLLOWING_BATCHES_MAX else gap.sequence
 
 
 def _knows_next_sequence(partition: Partition | None, producer_id: int) -> bool:

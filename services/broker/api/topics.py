@@ -106,6 +106,7 @@ class TopicsApi:
         else:
             result.replication_factor = min(REPLICAS_MIN, len(self._node.numbers()))
         result.configs = _DEFAULT_CONFIGS
+        configs = {**self._node.topic_defaults, **configs}
         if configs:
             result.configs = []
             for config in _DEFAULT_CONFIGS:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import replace
+from typing import NamedTuple
 
 from cluster.jobs import job_item
 from cluster.replica import ReplicaError
@@ -29,31 +29,30 @@ from storage.log import LogOptions
 _log = logging.getLogger(__name__)
 
 CLEAN_INTERVAL_S = 5.0
-DELAYED_INTERVAL_S = 300.0
-"""Kafka's interval for retention. Test suites write records with old timestamps, and expect to read them back."""
+RECORD_LIFETIME_S_MIN = 300.0
+"""The time for which a new record is kept whatever its timestamp, unless `retention.ms` is shorter. Kafka applies
+retention only at this interval, so test suites write records with old timestamps and expect to read them back.
+"""
 PARTITION_DROP_DELAY_S = 3600.0
 """Delay before the partitions of a deleted topic are dropped; its records are deleted immediately. A write still in
 flight would re-create a dropped partition while files of the same names await removal.
 """
 
 
+class _EndSample(NamedTuple):
+    """The end offset of a log, and the time at which the cleaner first saw it."""
+
+    seen_s: float
+    end: int
+
+
 class Cleaner:
     """The log cleaner. One instance serves all shards."""
 
-    def __init__(
-        self,
-        node: BrokerNode,
-        copying: Callable[[], Awaitable[Mapping[int, Collection[str]]]],
-        *,
-        is_delayed: bool = False,
-    ) -> None:
-        """Creates the cleaner. `copying` returns the names of the logs that each broker is still copying, by ID.
-
-        With `is_delayed`, a `retention.ms` of at least DELAYED_INTERVAL_S is applied only at that interval.
-        """
-        self._is_delayed = is_delayed
-        self._expired_s: dict[int, float] = {}
-        """Time of the first pass, or of the last one that applied every `retention.ms`, by shard number."""
+    def __init__(self, node: BrokerNode, copying: Callable[[], Awaitable[Mapping[int, Collection[str]]]]) -> None:
+        """Creates the cleaner. `copying` returns the names of the logs that each broker is still copying, by ID."""
+        self._end_samples: dict[int, dict[tuple[bytes, int], list[_EndSample]]] = {}
+        """The recent ends of each log, oldest first, by shard number and partition."""
         self._node = node
         self._copying = copying
         self._pass_lock = asyncio.Lock()
@@ -124,11 +123,9 @@ class Cleaner:
     ) -> Iterator[Command[Partitions, None]]:
         now_ms = self._node.retention_now_ms()
         now_s = self._node.clock.monotonic_s()
-        defers_retention = (
-            self._is_delayed and now_s - self._expired_s.setdefault(shard.number, now_s) < DELAYED_INTERVAL_S
-        )
-        if not defers_retention:
-            self._expired_s[shard.number] = now_s
+        previous_samples = self._end_samples.get(shard.number, {})
+        end_samples: dict[tuple[bytes, int], list[_EndSample]] = {}
+        self._end_samples[shard.number] = end_samples
         log_starts: list[tuple[bytes, int, int]] = []
         compactions: list[tuple[bytes, int, int, int]] = []
         options: list[tuple[bytes, int, LogOptions]] = []
@@ -143,9 +140,10 @@ class Cleaner:
                 start = log.end
                 deleted_since[topic_id] = previously_deleted.get(topic_id, now_s)
             else:
-                if defers_retention and topic.retention_ms >= DELAYED_INTERVAL_S * 1000:
-                    topic = replace(topic, retention_ms=-1)  # Disables retention by time for this pass.
-                start = retention_start_offset(partition, topic, now_ms)
+                samples = previous_samples.get(partition.key, [])
+                end_samples[partition.key] = samples
+                _sample_end(samples, log.end, now_s)
+                start = retention_start_offset(partition, topic, now_ms, _first_new_offset(samples, topic, now_s))
                 # Compaction removes expired tombstones, so it needs the agreed time, which is 0 until brokers agree.
                 if now_ms and is_fully_replicated(partition):
                     end = compaction_end_offset(partition, topic, now_ms)
@@ -164,6 +162,21 @@ class Cleaner:
         yield from map(DropTopics, split_batches(dropped))
 
 
+def _sample_end(samples: list[_EndSample], end: int, now_s: float) -> None:
+    """Adds a log's end if it has changed. Keeps only the newest sample that is older than RECORD_LIFETIME_S_MIN."""
+    if not samples or samples[-1].end != end:
+        samples.append(_EndSample(now_s, end))
+    while len(samples) > 1 and now_s - samples[1].seen_s >= RECORD_LIFETIME_S_MIN:
+        del samples[0]
+
+
+def _first_new_offset(samples: list[_EndSample], settings: TopicSettings, now_s: float) -> int:
+    """Returns the offset from which records were appended too recently to expire."""
+    lifetime_s = min(RECORD_LIFETIME_S_MIN, settings.retention_ms / 1000)
+    old_ends = (sample.end for sample in samples if now_s - sample.seen_s >= lifetime_s)
+    return max(old_ends, default=0)
+
+
 def _empty_queue_ends(shard: DataShard) -> Iterator[tuple[bytes, int, int]]:
     """Yields the ends of the empty queues' logs. A queue trims its own log, but never removes the active segment."""
     for queue in shard.queues.queues.values():
@@ -172,12 +185,16 @@ def _empty_queue_ends(shard: DataShard) -> Iterator[tuple[bytes, int, int]]:
             yield queue.record.id, QUEUE_LOG, log.end
 
 
-def retention_start_offset(partition: Partition, settings: TopicSettings, now_ms: int) -> int:
-    """Returns the log start offset per `retention.ms` and `retention.bytes`, keeping open transactions."""
+def retention_start_offset(partition: Partition, settings: TopicSettings, now_ms: int, first_new_offset: int) -> int:
+    """Returns the log start offset per `retention.ms` and `retention.bytes`, keeping open transactions.
+
+    `retention.ms` does not apply to the records from `first_new_offset` on.
+    """
     log = partition.log
     start = log.start
     if settings.deletes and settings.retention_ms >= 0:
-        start = max(start, log.start_after_time_retention(now_ms - settings.retention_ms))
+        expired_end = log.start_after_time_retention(now_ms - settings.retention_ms)
+        start = max(start, min(expired_end, first_new_offset))
     if settings.deletes and settings.retention_bytes >= 0:
         start = max(start, log.start_offset_for_size_limit(settings.retention_bytes))
     return min(start, partition.last_stable_offset)

@@ -77,6 +77,7 @@ async def run_compaction(disk: Disk, job: CompactionJob) -> CompactionResult:
         if writer is None:
             writer = await _SegmentWriter.create(disk, f"{job.target}.{len(outputs)}", source)
         writer.sources.append(source)
+        greatest_ms = -1
         async with aclosing(_read_batches(disk, job.log, source)) as batches:
             async for header, batch in batches:
                 if google_crc32c.value(bytes(batch[CRC_START:])) != header.crc:
@@ -85,6 +86,9 @@ async def run_compaction(disk: Disk, job: CompactionJob) -> CompactionResult:
                 is_in_offset_map = header.base_offset < clean_to
                 retained = batch_filter.filter(header, batch) if is_in_offset_map else batch
                 await writer.add(header, batch, retained)
+                greatest_ms = max(greatest_ms, header.max_timestamp)
+        if source.timestamp_ms > greatest_ms:  # The records were appended after an advance of the clock.
+            writer.raise_timestamp(source.timestamp_ms)
     if writer is not None:
         outputs += await writer.finish()
     return CompactionResult(outputs, clean_to, batch_filter.removed_markers)
@@ -186,11 +190,15 @@ class _SegmentWriter:
         if self._buffered_bytes >= WRITE_BYTES:
             await self._flush()
 
+    def raise_timestamp(self, timestamp_ms: int) -> None:
+        """Makes retention count from `timestamp_ms` or later."""
+        self._max_timestamp_ms = max(self._max_timestamp_ms, timestamp_ms)
+
     def _write(self, batch: Buffer) -> None:
         timestamp_ms = parse_header_at(batch).max_timestamp
         if not self.size_bytes:
             self._first_timestamp_ms = timestamp_ms
-        self._max_timestamp_ms = max(self._max_timestamp_ms, timestamp_ms)
+        self.raise_timestamp(timestamp_ms)
         self._checksum = google_crc32c.extend(self._checksum, bytes(batch[:HEADER_BYTES]))
         self._parts.append(batch)
         self._buffered_bytes += len(batch)

@@ -46,10 +46,14 @@ JOIN_EPOCH = 0
 LEAVE_EPOCH = -1
 STATIC_LEAVE_EPOCH = -2
 """The epoch of a static member that has left, and whose target is reserved until its session expires."""
-HEARTBEAT_INTERVAL_MS = 1000
-"""A rebalance takes up to two intervals. Kafka's default is 5 seconds. librdkafka also uses the interval as the
-request's timeout, so it must leave time for replication.
+HEARTBEAT_INTERVAL_MS_MIN = 1000
+HEARTBEAT_INTERVAL_MS_MAX = 5000
+"""The longest interval is Kafka's default."""
+HEARTBEAT_INTERVAL_MS_PER_MEMBER = 250
+"""A rebalance takes up to two intervals, so a small group gets a short one. librdkafka also uses the interval as the
+request's timeout, and reconnects after it, so it must leave time to serve all members at once after a failover.
 """
+HEARTBEATS_PER_SESSION_MIN = 3
 
 
 class HeartbeatSender(NamedTuple):
@@ -247,7 +251,7 @@ class ModernGroup:
         response = ConsumerGroupHeartbeatResponse(
             member_id=record.id,
             member_epoch=record.epoch,
-            heartbeat_interval_ms=HEARTBEAT_INTERVAL_MS,
+            heartbeat_interval_ms=self._heartbeat_interval_ms(),
         )
         is_full_request = request.rebalance_timeout_ms >= 0 and owned is not None
         has_changed = record.epoch != request.member_epoch or record.assigned != previous.assigned
@@ -257,6 +261,11 @@ class ModernGroup:
             topics = [TopicIdPartitions(*topic) for topic in numbers_by_topic(record.assigned).items()]
             response.assignment = response.Assignment(topics)
         return response
+
+    def _heartbeat_interval_ms(self) -> int:
+        wanted_ms = max(HEARTBEAT_INTERVAL_MS_MIN, len(self.sessions) * HEARTBEAT_INTERVAL_MS_PER_MEMBER)
+        session_limit_ms = self._settings.consumer_session_timeout_ms // HEARTBEATS_PER_SESSION_MIN
+        return min(wanted_ms, HEARTBEAT_INTERVAL_MS_MAX, session_limit_ms)
 
     def _find_static_member(self, instance_id: str | None) -> MemberSession | None:
         if instance_id is None:

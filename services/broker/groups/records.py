@@ -208,7 +208,7 @@ class StoreGeneration(GroupsCommand[int], tag="StoreGeneration"):
 class UpdateMembers(GroupsCommand[int], tag="UpdateMembers"):
     """Stores the changes of a group with the protocol of KIP-848. Returns the new revision, or 0 on a conflict.
 
-    It replaces a classic generation, and requires the feature `consumer-groups` on all brokers.
+    It replaces a classic generation.
     """
 
     group: str

@@ -63,7 +63,7 @@ class BrokerBackup(ServiceBackup):
         # The catalog has the lowest group number, and must be read last.
         groups = sorted(await source.list_groups(), reverse=True)
         for attempt in range(ATTEMPTS_MAX):
-            hold = ClusterHold(source.members, source.clock, PAUSE_MS << attempt)
+            hold = ClusterHold(source.members, PAUSE_MS << attempt)
             async with hold.held():
                 # The snapshots go to the local disk first, so that a slow repository does not prolong the pause.
                 records = {

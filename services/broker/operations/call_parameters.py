@@ -16,7 +16,6 @@ PartitionNumber = Annotated[int, Meta(ge=0, lt=1 << 31)]
 Limit = Annotated[int, Meta(ge=1, le=PAGE_ROWS)]
 _AFTER = ">"
 """The first character of a cursor of names, which distinguishes the empty name from the end of the list."""
-_NO_ROUTE_ERRORS = ((404, "Not Found"), (405, "Method Not Allowed"))
 
 
 class Header(Struct):
@@ -39,18 +38,6 @@ def resource_path(collection: str, name: str) -> str:
     return f"/v1/broker/{collection}/{quote(name, safe='')}"
 
 
-async def request_search(context: CallContext, target: str, body: object = None) -> Any:
-    """Calls a search method, for which a broker of the previous release has no route. Raises HttpError."""
-    try:
-        if body is None:
-            return await context.api.request(target)
-        return await context.api.query(target, body)
-    except HttpError as error:
-        if (error.status, error.message) not in _NO_ROUTE_ERRORS:
-            raise
-        raise HttpError(501, "this page is available once all brokers are upgraded") from None
-
-
 async def list_by_name(
     context: CallContext, collection: str, asked: ListNames, describe: Callable[[str], Awaitable[Any]], **filters: str
 ) -> ListPage[Any]:
@@ -64,14 +51,12 @@ async def list_by_name(
         if error.status != 403:
             raise
         return await _find_without_listing(collection, asked.contains, describe)
-    by_name = {}
-    for item in response[collection]:
-        name = item if isinstance(item, str) else item["name"]
-        by_name[name] = item
-    # A broker of the previous release ignores the query, and returns all items.
-    names = sorted(name for name in by_name if asked.contains in name and _AFTER + name > asked.cursor)
-    cursor = _AFTER + names[asked.limit - 1] if len(names) > asked.limit else ""
-    return ListPage([by_name[name] for name in names[: asked.limit]], cursor)
+    items = response[collection]
+    if len(items) <= asked.limit:
+        return ListPage(items)
+    last = items[asked.limit - 1]
+    last_name = last if isinstance(last, str) else last["name"]
+    return ListPage(items[: asked.limit], _AFTER + last_name)
 
 
 async def _find_without_listing(collection: str, name: str, describe: Callable[[str], Awaitable[Any]]) -> ListPage[Any]:

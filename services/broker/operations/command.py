@@ -92,7 +92,10 @@ def _add_queue_commands(subjects: Actions) -> None:
     create = add_queue_command("create", "create a queue", "QUEUE")
     create.add_argument("--lease", metavar="S", type=float, help="lease duration in seconds")
     create.add_argument(
-        "--deliveries", metavar="N", type=int, help="maximum deliveries before dead-lettering; 0: no limit"
+        "--deliveries",
+        metavar="N",
+        type=int,
+        help="maximum deliveries before dead-lettering (default: 10 with --dead-letter-queue, otherwise 0: no limit)",
     )
     create.add_argument("--ttl", metavar="S", type=float, help="message time to live in seconds")
     create.add_argument("--max", metavar="N", type=int, help="maximum number of messages in the queue")

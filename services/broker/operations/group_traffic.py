@@ -33,11 +33,11 @@ HEARTBEAT_PAUSE_S_MAX = 1.0
 REBALANCE_TIMEOUT_MS = 3_600_000
 """Longer than any session timeout, so that only the session timeout removes a member."""
 SESSION_TIMEOUT = "group.consumer.session.timeout.ms"
-SUPPORT_POLL_S = 2.0
+QUERY_PAUSE_S = 2.0
 
 
 class GroupWorkload:
-    """Runs the members once every broker supports the protocol, because an older broker could not store the group."""
+    """Runs members that join and leave one group."""
 
     def __init__(self, site: ClusterAccess) -> None:
         self.stopping = False
@@ -49,9 +49,9 @@ class GroupWorkload:
 
     async def audit(self) -> None:
         """Checks that a single member receives all partitions, with their committed offsets."""
-        session_timeout_s = await self._query_until_answered()
-        if session_timeout_s is None:
-            return
+        session_timeout_s = None
+        while session_timeout_s is None:
+            session_timeout_s = await self._try_query_session_timeout_s()
         with closing(_Member(self._site, self._checker, session_timeout_s)) as member:
             while len(member.resumed) < PARTITIONS:
                 await member.step()
@@ -60,34 +60,26 @@ class GroupWorkload:
     async def _run_members(self) -> None:
         """Runs one member after another until `stopping`."""
         runtime = self._site.runtime
-        session_timeout_s = await self._wait_for_support()
-        if session_timeout_s is None:
-            return
+        session_timeout_s = None
         while not self.stopping:
+            if session_timeout_s is None:
+                session_timeout_s = await self._try_query_session_timeout_s()
+                continue
             end_s = runtime.clock.monotonic_s() + runtime.random.random() * LIFETIME_S_MAX
             with closing(_Member(self._site, self._checker, session_timeout_s)) as member:
                 while runtime.clock.monotonic_s() < end_s and not self.stopping:
                     await member.step()
                 await member.leave()
 
-    async def _wait_for_support(self) -> float | None:
-        """Returns the session timeout once every broker supports the protocol, or None after `stopping`."""
-        while not self.stopping:
-            with suppress(NoResponseError):
-                session_timeout_s = await self._query_session_timeout_s()
-                if session_timeout_s is not None:
-                    return session_timeout_s
-            await asyncio.sleep(SUPPORT_POLL_S)
+    async def _try_query_session_timeout_s(self) -> float | None:
+        """Returns the session timeout, or None after a pause if a broker does not respond."""
+        with suppress(NoResponseError):
+            return await self._query_session_timeout_s()
+        await asyncio.sleep(QUERY_PAUSE_S)
         return None
 
-    async def _query_until_answered(self) -> float | None:
-        while True:
-            with suppress(NoResponseError):
-                return await self._query_session_timeout_s()
-            await asyncio.sleep(RETRY_DELAY_S)
-
-    async def _query_session_timeout_s(self) -> float | None:
-        """Returns the brokers' shortest session timeout, or None if one lacks the protocol. Raises NoResponseError."""
+    async def _query_session_timeout_s(self) -> float:
+        """Returns the brokers' shortest session timeout. Raises NoResponseError."""
         timeouts_s = []
         with closing(_new_client(self._site)) as client:
             await client.topic_metadata([client.topic])
@@ -98,8 +90,6 @@ class GroupWorkload:
                 response = await client.call(DescribeConfigsRequest([resource]), broker)
                 (result,) = response.results
                 client.raise_for_error(result.error_code)
-                if not result.configs:
-                    return None
                 timeouts_s.append(int(result.configs[0].value or 0) / 1000)
         return min(timeouts_s)
 

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping, Sequence
 
+from plugin.errors import OperatorError
 from runtime.terminal import escape_unprintable, print_rows
 from services.broker.errors import ErrorCode
 from services.broker.groups.consumer_protocol import assigned_partitions
@@ -22,7 +23,7 @@ from services.broker.wire.messages.groups import (
     OffsetFetchRequest,
     OffsetFetchResponse,
 )
-from services.broker.wire.messages.records import LATEST
+from services.broker.wire.messages.records import EARLIEST, LATEST
 from services.broker.wire.messages.topics import ByTopic
 
 
@@ -74,17 +75,20 @@ async def describe(client: BrokerClient, *, as_json: bool, name: str) -> None:
     }
     topics = {topic for topic, _ in (*owners, *committed)}
     ends = {topic: await fetch_offsets_for_timestamp(client, topic, LATEST) for topic in topics}
+    starts = {topic: await fetch_offsets_for_timestamp(client, topic, EARLIEST) for topic in topics}
+    partitions_of_topics = [(topic, partition) for topic in topics for partition in ends[topic]]
     rows = []
-    for topic, partition in sorted({*owners, *committed}):
+    for topic, partition in sorted({*owners, *committed, *partitions_of_topics}):
         offset = committed.get((topic, partition), -1)
         end = ends[topic].get(partition, 0)
+        position = max(offset, starts[topic].get(partition, 0))
         rows.append(
             {
                 "topic": topic,
                 "partition": partition,
                 "committed": offset if offset >= 0 else None,
                 "end": end,
-                "lag": end - offset if offset >= 0 else None,
+                "lag": max(0, end - position),
                 "client": owners.get((topic, partition)),
             }
         )
@@ -101,9 +105,28 @@ async def describe(client: BrokerClient, *, as_json: bool, name: str) -> None:
 
 async def reset(client: BrokerClient, *, as_json: bool, name: str, topic: str, to: str) -> None:
     """Resets a consumer group's committed offsets. The broker rejects this while the group has members."""
-    offsets = await resolve_offsets(client, topic, to)
+    offsets = await choose_offsets(client, topic, to)
     await commit_offsets(client, name, topic, offsets)
     await describe(client, as_json=as_json, name=name)
+
+
+async def choose_offsets(client: BrokerClient, topic: str, to: str, partition: int | None = None) -> dict[int, int]:
+    """Returns the offsets of a reset, for one partition or all. Raises OperatorError.
+
+    An offset beyond the end is rejected, because it is usually a time or a typo, and would skip all unread records.
+    """
+    asked = await resolve_offsets(client, topic, to)
+    starts = await fetch_offsets_for_timestamp(client, topic, EARLIEST)
+    ends = await fetch_offsets_for_timestamp(client, topic, LATEST)
+    offsets = {}
+    for index, offset in asked.items():
+        if partition not in (None, index):
+            continue
+        if offset > ends[index]:
+            message = f"offset {offset} is beyond the end of partition {index}, which is {ends[index]}"
+            raise OperatorError(f"{message}; to skip all records, reset to latest", 2)
+        offsets[index] = max(offset, starts[index])
+    return offsets
 
 
 async def commit_offsets(client: BrokerClient, name: str, topic: str, offsets: Mapping[int, int]) -> None:

@@ -1,8 +1,8 @@
 """The panels of the broker's dashboard."""
 
-from plugin.panels import Panel, RequestMetricSpec
+from plugin.panels import Panel, protocol_requests
 
-REQUESTS = RequestMetricSpec("orrery_broker_request_seconds", "request", "orrery_broker_produce_errors_total{SELECTED}")
+REQUESTS = protocol_requests("kafka", "orrery_broker_produce_errors_total{SELECTED}")
 PANELS = (
     Panel(
         "Received, by topic",

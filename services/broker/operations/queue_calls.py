@@ -20,7 +20,6 @@ from services.broker.operations.call_parameters import (
     Number,
     OptionalNumber,
     list_by_name,
-    request_search,
     resource_path,
 )
 
@@ -74,9 +73,7 @@ async def _describe(context: CallContext, params: _Queue) -> Any:
 
 
 async def _find_messages(context: CallContext, queue: str, **query: object) -> Any:
-    return await request_search(
-        context, f"{resource_path('queues', queue)}/messages?{urlencode(query, quote_via=quote)}"
-    )
+    return await context.api.request(f"{resource_path('queues', queue)}/messages?{urlencode(query, quote_via=quote)}")
 
 
 async def _list_messages(context: CallContext, params: _ListMessages) -> ListPage[Any]:
@@ -164,7 +161,7 @@ async def _purge(context: CallContext, params: _Purge) -> Any:
 
 
 QUEUE_CALLS = {
-    "queues": Call(_list_queues, ListNames),
+    "queues": Call(_list_queues, ListNames, for_readers=True),
     "queue": Call(_describe, _Queue),
     "messages": Call(_list_messages, _ListMessages),
     "message": Call(_get_message, _Message),

@@ -1,6 +1,7 @@
 """The console's calls for topics, records and consumer groups."""
 
 import asyncio
+from collections.abc import Mapping
 from functools import partial
 from typing import Any, Literal
 
@@ -29,7 +30,6 @@ from services.broker.operations.call_parameters import (
     PartitionNumber,
     list_by_name,
     page_of,
-    request_search,
     resource_path,
 )
 from services.broker.operations.offset_reset import ResetOffsets, reset_offsets
@@ -38,6 +38,7 @@ from services.broker.wire.partitioner import murmur2_partition
 
 CONCURRENT_GROUPS_MAX = 8
 """The groups of a list that are described at a time."""
+READER_RECORDS_MAX = 20
 
 
 class _ListGroups(ListNames):
@@ -52,6 +53,7 @@ class _ListPartitions(Struct):
 
 class _ListOffsets(Struct):
     group: str
+    topic: SearchText = ""
     contains: SearchText = ""
     cursor: OptionalNumber = ""
     limit: Limit = PAGE_ROWS
@@ -114,11 +116,23 @@ async def _list_partitions(context: CallContext, params: _ListPartitions) -> Lis
     return page_of(topic["partitions"], params.cursor, params.limit)
 
 
-async def _search(context: CallContext, topic: str, request: dict[str, object]) -> Any:
-    return await request_search(context, resource_path("topics", topic) + "/search", request)
+async def _search(context: CallContext, topic: str, request: Mapping[str, object]) -> Any:
+    return await context.api.query(resource_path("topics", topic) + "/search", request)
+
+
+async def _preview_records(context: CallContext, params: _ListRecords) -> _RecordPage:
+    """Returns the part of a topic that a reader may see: its newest committed records, without their headers."""
+    if params != _ListRecords(params.topic, limit=params.limit):
+        raise HttpError(403, "searching a topic requires a login with a user name and password, or the admin role")
+    request = {"newest_first": True, "limit": min(params.limit, READER_RECORDS_MAX), "excerpt_bytes": PREVIEW_BYTES}
+    records = (await _search(context, params.topic, request))["records"]
+    rows = [record | {"headers": []} for record in records if record["transaction"] not in ("open", "aborted")]
+    return _RecordPage(rows, note="Your role shows only the newest records.")
 
 
 async def _list_records(context: CallContext, params: _ListRecords) -> _RecordPage:
+    if context.is_reader:
+        return await _preview_records(context, params)
     if params.offset and params.timestamp_ms is not None:
         raise HttpError(400, "enter either an offset or a time")
     try:
@@ -199,7 +213,7 @@ async def _list_groups(context: CallContext, params: _ListGroups) -> ListPage[An
             return None
         return {
             "name": name,
-            "type": group.get("type", ""),  # A broker of release 0.5 omits it.
+            "type": group["type"],
             "state": group["state"],
             "members": len(group["members"]),
             "partitions": len(offsets),
@@ -214,19 +228,20 @@ async def _list_groups(context: CallContext, params: _ListGroups) -> ListPage[An
 
 async def _list_offsets(context: CallContext, params: _ListOffsets) -> ListPage[Any]:
     group = await _describe_group(context, params.group)
-    offsets = [offset for offset in group["offsets"] if params.contains in offset["topic"]]
+    offsets = [offset for offset in group["offsets"] if params.topic in ("", offset["topic"])]
+    offsets = [offset for offset in offsets if params.contains in offset["topic"]]
     lag = sum(int(offset["lag"]) for offset in offsets)
     note = f"State: {group['state']}. Members: {len(group['members']):,}. Total lag: {lag:,}."
     return page_of(offsets, params.cursor, params.limit, note)
 
 
 TOPIC_CALLS = {
-    "topics": Call(_list_topics, ListNames),
-    "partitions": Call(_list_partitions, _ListPartitions),
-    "records": Call(_list_records, _ListRecords),
+    "topics": Call(_list_topics, ListNames, for_readers=True),
+    "partitions": Call(_list_partitions, _ListPartitions, for_readers=True),
+    "records": Call(_list_records, _ListRecords, for_readers=True),
     "record": Call(_get_record, _GetRecord),
     "produce": Call(_produce, _Produce, changes_data=True),
-    "groups": Call(_list_groups, _ListGroups),
-    "offsets": Call(_list_offsets, _ListOffsets),
+    "groups": Call(_list_groups, _ListGroups, for_readers=True),
+    "offsets": Call(_list_offsets, _ListOffsets, for_readers=True),
     "reset_offsets": Call(reset_offsets, ResetOffsets, changes_data=True),
 }

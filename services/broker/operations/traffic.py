@@ -24,7 +24,7 @@ class BrokerTraffic(Traffic):
     def __init__(self, site: ClusterAccess, history: OperationHistoryFile) -> None:
         super().__init__(site, history)
         self._workload = BrokerWorkload(list(site.addresses["broker"]), SEGMENT_BYTES, history, site.run)
-        # Release 0.5 cannot read a group with the consumer protocol.
+        # The workload does not delete its group.
         self._group = GroupWorkload(site) if site.is_temporary else None
         self._sqs = SqsWorkload(site) if site.addresses.get(ADDRESSES) else None
 

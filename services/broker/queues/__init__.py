@@ -1,5 +1,6 @@
 """Queues: messages are delivered under leases and deleted when acknowledged.
 
-`queue.py` is the state machine, `commands.py` replicates it, and `service.py` adds message bodies, long polling and
-timers. `mover.py` moves messages between queues. See decisions 0038 and 0095.
+`queue.py` and `message_states.py` are the state machine, and `commands.py` replicates it. `service.py` adds long
+polling and message bodies (`bodies.py`). `maintenance.py` runs timers and compaction, and `mover.py` moves messages
+between queues. See decisions 0038 and 0095.
 """

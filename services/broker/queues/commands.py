@@ -110,7 +110,7 @@ class QueuesCommand(Command[Queues, ResultT_co]):
 
 
 class CreateQueue(QueuesCommand[None], tag="CreateQueue"):
-    """Creates a queue. Raises CommandRefused (EXISTS) if one exists with different settings."""
+    """A command of stored logs and of release 0.6. Raises CommandRefused (EXISTS) for a queue with other settings."""
 
     name: str
     id: bytes
@@ -267,7 +267,7 @@ class RelocateMessageBodies(QueueCommand[None], tag="CopyBodies"):
     """The sequence number of the message that each record in `batch` belongs to."""
     now_ms: int
     queue_id: bytes = b""
-    """The ID of the queue from which the bodies were read. It requires the feature `relocation-queue-id`."""
+    """The ID of the queue from which the bodies were read."""
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> None:
         if self.queue_id not in (b"", queue.record.id):
@@ -285,9 +285,6 @@ class ProcessQueueTimers(QueuesCommand[None], tag="Tick"):
         for name in state.deadlines.pop_due(self.now_ms, TICK_QUEUES_MAX):
             state.queues[name].tick(self.now_ms, TICK_MESSAGES_MAX)
             state.on_queue_changed(name)
-
-
-# ---- The commands below require the feature `queue-policies` on all brokers.
 
 
 class DefineQueue(QueuesCommand[None], tag="DefineQueue"):
@@ -335,7 +332,7 @@ class ResetQueue(QueueCommand[None], tag="ResetQueue"):
 
     now_ms: int
     ignores_interval: bool = False
-    """Whether the purge may follow another one at once. It requires the feature `IMMEDIATE_PURGE`."""
+    """Whether the purge may follow another one at once."""
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> None:
         is_recent = queue.record.purged_ms and self.now_ms < queue.record.purged_ms + PURGE_INTERVAL_MS
@@ -355,6 +352,16 @@ class ReceiveMessages(QueueCommand[list[list[Delivery]]], tag="Receive"):
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> list[list[Delivery]]:
         return [queue.receive(count, lease_ms, self.now_ms) for count, lease_ms in self.requests]
+
+
+class ReceiveAttempts(QueueCommand[list[list[Delivery]]], tag="ReceiveAttempts"):
+    """`ReceiveMessages` with an attempt ID, which may be empty, in each request. It requires `RECEIVE_ATTEMPTS`."""
+
+    requests: list[tuple[int, int, str]]
+    now_ms: int
+
+    def apply_to_queue(self, queue: Queue, state: Queues) -> list[list[Delivery]]:
+        return [queue.receive_attempt(*request, self.now_ms) for request in self.requests]
 
 
 class QueueInstanceCommand(QueueCommand[ResultT_co]):
@@ -397,7 +404,7 @@ class StartMove(QueueCommand[MoveTask], tag="StartMove"):
     rate: int
     now_ms: int
     allowed_sources: list[str] | None = None
-    """The value of `MoveTask.allowed_sources`. A broker of release 0.4 ignores it."""
+    """The value of `MoveTask.allowed_sources`."""
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> MoveTask:
         if queue.record.running_move is not None:
@@ -434,9 +441,6 @@ class UpdateMove(QueueCommand[MoveTask], tag="UpdateMove"):
             task.status = MoveStatus.COMPLETED if task.moved >= task.total else self.status
             task.failure = self.failure
         return task
-
-
-# ---- The command below requires the feature `restore-dead-letters` on all brokers.
 
 
 class RestoreDeadLetters(QueueInstanceCommand[None], tag="RestoreDeadLetters"):

@@ -25,7 +25,7 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The number of deliveries of the original."""
     first_received_ms: int = 0
     source_arn: str = ""
-    """The ARN of `source_queue`, or empty if it is in the default region. Release 0.4 ignores this field."""
+    """The ARN of `source_queue`, or empty if it is in the default region."""
 
 
 _EMPTY = Envelope()

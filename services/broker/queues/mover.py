@@ -19,6 +19,7 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
+from cluster.aws.regions import Regions
 from cluster.jobs import job_item, run_job
 from cluster.replica import ReplicaError
 from cluster.replica.batching import BATCH_BYTES_MAX, encoded_size, first_batch
@@ -76,6 +77,8 @@ class _Copy(NamedTuple):
 
 class QueueAccess(Protocol):
     """The methods of `QueueService` that the mover calls."""
+
+    regions: Regions
 
     async def get_queue(self, name: str) -> Queue: ...
 
@@ -177,7 +180,8 @@ class MessageMover:
         record = queue.record
         destination = record.policy.dead_letter_queue
         target = await self._find_queue(destination) if destination else None
-        if target is None:
+        # After the target's deletion, another region can store its own queue under that name.
+        if target is None or not self._queues.regions.lists(record.region, target.record.region):
             await self._restore_dead_letters(name, queue)
             return
         count = min(_free_slots(target), self._read_count(name, queue))

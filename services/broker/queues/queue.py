@@ -1,81 +1,38 @@
 """The replicated state machine of one queue: waiting messages, leases and timers.
 
 Message bodies are records in a log of the same shard. A message's number is the offset at which its body was first
-written, so numbers give the send order.
-
-Most messages wait, are delivered once and are deleted. These "plain" messages are stored as one bit in `plain` and one
-in `live`. Only a message with individual state (a lease, a delay, a group, a delivery history) has a `MessageRecord`. A
-million waiting messages therefore take a few megabytes, in memory and in a checkpoint.
-
-A message group is a linked list (`followers`). Only its first message can be ready. With `group_batches`, a lease of
-the first message also takes the messages after it. Those are linked backwards too (`predecessors`), because a consumer
-can delete them in any order.
+written, so numbers give the send order. `message_states.py` describes how messages are stored.
 
 The state machine is deterministic: the caller supplies the time, in milliseconds since the Unix epoch.
 """
 
-from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import islice
-from typing import NamedTuple
 
+from services.broker.queues.message_states import SEND_TIME_RESOLUTION_MS, MessageStates, exhausted_reason
 from services.broker.queues.records import (
     Delivery,
     LeaseOutcome,
     LeaseUpdate,
     MessageRecord,
     MessageState,
-    QueueRecord,
     QueueStatistics,
+    ReceiveAttempt,
     SendOptions,
 )
-from structures.deadline_heap import DeadlineHeap
-from structures.id_set import IdSet
 
 PRIORITIES = 10
 """The number of message priorities. They range from 0 (the default) to 9 (delivered first)."""
-SEND_TIME_RESOLUTION_MS = 1000
-"""Resolution in milliseconds of the send times of messages that have no `MessageRecord`."""
 DEDUP_EXPIRY_BATCH = 1000
 """The maximum number of expired deduplication IDs that one command removes."""
-EXPIRED = "expired"
+ATTEMPT_REPEAT_MS = 300_000
+"""The time for which a receive can be repeated with its attempt ID."""
+ATTEMPTS_CHECKED = 2
+"""The stored attempts that each new one checks for removal. More than one keeps obsolete attempts from accumulating."""
 
 
-class _ReadyMessageIds(NamedTuple):
-    plain: IdSet
-    others: IdSet
-    """The ready messages that have their own state in a `MessageRecord`. The rest are in `plain`."""
-
-
-class Queue:
-    """The state machine of a queue, with its in-memory indexes."""
-
-    def __init__(self, record: QueueRecord) -> None:
-        self.record = record
-        self._rebuild_indexes()
-
-    def _rebuild_indexes(self) -> None:
-        record = self.record
-        self.live = IdSet(record.live)
-        """The log offsets of the bodies of all messages, including dead letters."""
-        self.dead = IdSet()
-        """The message numbers of the dead letters."""
-        self.exhausted = IdSet()
-        """The dead letters that reached `deliveries_max`, as opposed to those that were rejected or have expired."""
-        self._ready: dict[int, _ReadyMessageIds] = {}
-        """Messages that can be delivered, by priority, the highest first."""
-        for priority in record.plain:
-            self._ready_sets(priority)
-        self._timers: DeadlineHeap[int] = DeadlineHeap()
-        self._follower_delays: DeadlineHeap[int] = DeadlineHeap()
-        """The end of each blocked message's delay. Only `statistics` reads it, so it may differ between replicas."""
-        self._dedups: DeadlineHeap[str] = DeadlineHeap()
-        self._counts = [0] * len(MessageState)
-        """The number of messages that have a `MessageRecord`, indexed by `MessageState`."""
-        for number, message in record.messages.items():
-            self._add_to_indexes(number, message)
-        for dedup, (_, until_ms) in record.dedups.items():
-            self._dedups.set(dedup, until_ms)
+class Queue(MessageStates):
+    """The operations of a queue."""
 
     # ---- sending
 
@@ -201,6 +158,41 @@ class Queue:
                 self._requeue_or_dead_letter(delivery.number, self.record.messages[delivery.number], 0, now_ms)
         return deliveries
 
+    def receive_attempt(self, count: int, lease_ms: int, attempt_id: str, now_ms: int) -> list[Delivery]:
+        """Calls `receive`, unless the attempt is a repetition. That gets the same deliveries, with restarted leases."""
+        attempts = self.record.attempts
+        if self.repeatable_count(attempt_id, now_ms):
+            attempt = attempts[attempt_id]
+            attempt.deadline_ms = now_ms + lease_ms
+            for number in attempt.numbers:
+                self._set_state(number, self.record.messages[number], MessageState.LEASED, attempt.deadline_ms)
+            return [self._make_delivery(number, self.record.messages[number]) for number in attempt.numbers]
+        deliveries = self.receive(count, lease_ms, now_ms)
+        if attempt_id and deliveries:
+            self._remove_obsolete_attempts(now_ms)
+            numbers = [delivery.number for delivery in deliveries]
+            attempts[attempt_id] = ReceiveAttempt(numbers, self.record.leases, now_ms + lease_ms, now_ms)
+        return deliveries
+
+    def repeatable_count(self, attempt_id: str, now_ms: int) -> int:
+        """Returns the number of messages that a repetition of a receive would get, or 0 if it cannot be repeated."""
+        attempt = self.record.attempts.get(attempt_id)
+        if attempt is None or now_ms >= min(attempt.deadline_ms, attempt.received_ms + ATTEMPT_REPEAT_MS):
+            return 0
+        for number in attempt.numbers:
+            message = self._get_leased(number, attempt.lease)
+            if message is None or message.deadline_ms != attempt.deadline_ms:
+                return 0
+        return len(attempt.numbers)
+
+    def _remove_obsolete_attempts(self, now_ms: int) -> None:
+        attempts = self.record.attempts
+        for attempt_id in list(islice(attempts, ATTEMPTS_CHECKED)):
+            is_repeatable = self.repeatable_count(attempt_id, now_ms) > 0
+            attempt = attempts.pop(attempt_id)
+            if is_repeatable:
+                attempts[attempt_id] = attempt
+
     def _lease(self, number: int, message: MessageRecord, deadline_ms: int, now_ms: int) -> Delivery:
         message.lease = self.record.leases
         message.deliveries += 1
@@ -294,7 +286,7 @@ class Queue:
         available_ms = now_ms + delay_ms if delay_ms else 0
         is_exhausted = 0 < record.settings.deliveries_max <= message.deliveries
         if is_exhausted:
-            self._dead_letter_and_unblock(number, message, _exhausted_reason(message), now_ms)
+            self._dead_letter_and_unblock(number, message, exhausted_reason(message), now_ms)
         elif number in record.predecessors:
             self._set_state(number, message, MessageState.BEHIND, available_ms)
         else:
@@ -402,208 +394,6 @@ class Queue:
                 if message.expires_ms >= message.sent_ms + current_ms:  # Otherwise the sender set a shorter limit.
                     message.expires_ms = max(message.expires_ms, message.sent_ms + SEND_TIME_RESOLUTION_MS + ttl_ms)
 
-    def _next_untracked_expiry_ms(self) -> int | None:
-        """Returns the expiry time of the oldest message that has no `MessageRecord`, or None."""
-        ttl_ms = self.record.settings.ttl_ms
-        oldest = self._oldest_untracked_message()
-        if not ttl_ms or oldest is None:
-            return None
-        return self._send_time_ms(oldest) + SEND_TIME_RESOLUTION_MS + ttl_ms
-
-    def _oldest_untracked_message(self) -> int | None:
-        oldest = None
-        for ready in self._ready.values():
-            first = ready.plain.smallest()
-            if first is not None and (oldest is None or first < oldest):
-                oldest = first
-        return oldest
-
-    def _record_send_time(self, first: int, now_ms: int) -> None:
-        """Removes the marks that no plain message needs, and adds one unless the last mark is recent enough."""
-        marks = self.record.marks
-        oldest = self._oldest_untracked_message()
-        if oldest is None:
-            del marks[:]
-        else:
-            oldest_mark = bisect_right(marks, oldest, key=_first_message_number) - 1
-            del marks[: max(0, oldest_mark)]
-        if marks:
-            _, last_mark_ms = marks[-1]
-            if now_ms - last_mark_ms < SEND_TIME_RESOLUTION_MS:
-                return
-        marks.append((first, now_ms))
-
-    def _send_time_ms(self, number: int) -> int:
-        """Returns the send time of a message without a `MessageRecord`, to within `SEND_TIME_RESOLUTION_MS`."""
-        marks = self.record.marks
-        if not marks:
-            return 0
-        position = bisect_right(marks, number, key=_first_message_number) - 1
-        _, sent_ms = marks[max(0, position)]
-        return sent_ms
-
-    # ---- groups
-
-    def _enqueue(self, number: int, message: MessageRecord, now_ms: int) -> None:
-        """Enqueues a new message behind any earlier messages of its message group."""
-        if message.group is not None:
-            if message.group in self.record.groups:
-                self._append_to_group(number, message.group)
-                return
-            self.record.groups[message.group] = number
-        self._schedule_delivery(number, message, now_ms)
-
-    def _append_to_group(self, number: int, group: str) -> None:
-        self.record.followers[self.record.groups[group]] = number
-        self.record.groups[group] = number
-
-    def _unblock_message_group(self, number: int, group: str, now_ms: int) -> None:
-        """Removes a deleted or dead-lettered message from its group. If it was the first, unblocks the next one."""
-        record = self.record
-        if number in record.predecessors:
-            self._unlink_follower(number, group)
-            return
-        while (follower := record.followers.pop(number, None)) is not None:
-            record.predecessors.pop(follower, None)
-            message = self._follower_record(follower, group, now_ms)
-            if message.state is MessageState.LEASED:
-                return
-            is_delayed = message.deadline_ms > now_ms
-            is_expired = 0 < message.expires_ms <= now_ms
-            if is_delayed or not is_expired:
-                self._schedule_delivery(follower, message, now_ms)
-                return
-            self._expire(follower, message, now_ms)
-            number = follower
-        del record.groups[group]
-
-    def _unlink_follower(self, number: int, group: str) -> None:
-        record = self.record
-        previous = record.predecessors.pop(number)
-        follower = record.followers.pop(number, None)
-        if follower is None:
-            del record.followers[previous]
-            record.groups[group] = previous
-        else:
-            record.followers[previous] = follower
-            if follower in record.predecessors:
-                record.predecessors[follower] = previous
-
-    def _follower_record(self, number: int, group: str, now_ms: int) -> MessageRecord:
-        """Returns the record of a message in a group, and creates it if the message has none yet."""
-        message = self.record.messages.get(number)
-        if message is None:
-            message = MessageRecord(now_ms, group=group)
-            self._add_message(number, message)
-        return message
-
-    # ---- state transitions
-
-    def _schedule_delivery(self, number: int, message: MessageRecord, now_ms: int) -> None:
-        """Moves a message to DELAYED or READY, or expires it. Its message group must not be blocking it."""
-        # A message does not expire before its delay has ended.
-        if message.state is not MessageState.READY and message.deadline_ms > now_ms:
-            self._set_state(number, message, MessageState.DELAYED, message.deadline_ms)
-        elif 0 < message.expires_ms <= now_ms:
-            self._expire_and_unblock(number, message, now_ms)
-        else:
-            self._set_state(number, message, MessageState.READY, message.expires_ms)
-
-    def _expire_and_unblock(self, number: int, message: MessageRecord, now_ms: int) -> None:
-        self._expire(number, message, now_ms)
-        if message.group is not None:
-            self._unblock_message_group(number, message.group, now_ms)
-
-    def _expire(self, number: int, message: MessageRecord, now_ms: int) -> None:
-        self._dead_letter(number, message, EXPIRED, now_ms)
-        if self.record.policy.drop_expired:
-            self._delete_message(number, message, now_ms)
-
-    def _dead_letter_and_unblock(self, number: int, message: MessageRecord, reason: str, now_ms: int) -> None:
-        self._dead_letter(number, message, reason, now_ms)
-        if message.group is not None:
-            self._unblock_message_group(number, message.group, now_ms)
-
-    def _dead_letter(self, number: int, message: MessageRecord, reason: str, now_ms: int) -> None:
-        message.reason = reason
-        self._set_state(number, message, MessageState.DEAD, now_ms + self.record.settings.dead_ttl_ms)
-
-    def _delete_message(self, number: int, message: MessageRecord, now_ms: int) -> None:
-        self._remove_from_indexes(number, message)
-        del self.record.messages[number]
-        self.live.discard(self.record.copies.pop(number, number))
-        if message.group is not None and message.state is not MessageState.DEAD:
-            self._unblock_message_group(number, message.group, now_ms)
-
-    def _next_ready_message(self) -> int | None:
-        """Returns the number of the message to deliver next, or None if no message is ready."""
-        for priority, (plain, others) in self._ready.items():
-            oldest = plain.smallest()
-            oldest_other = others.smallest()
-            if oldest is None or (oldest_other is not None and oldest_other < oldest):
-                oldest = oldest_other
-            if not priority and self.record.requeued:
-                # A requeued message follows the messages that had been sent when it returned.
-                number, follows = next(iter(self.record.requeued.items()))
-                if oldest is None or follows < oldest:
-                    return number
-            if oldest is not None:
-                return oldest
-        return None
-
-    def _ready_sets(self, priority: int) -> _ReadyMessageIds:
-        ready = self._ready.get(priority)
-        if ready is None:
-            ready = _ReadyMessageIds(IdSet(self.record.plain.setdefault(priority, {})), IdSet())
-            entries = [*self._ready.items(), (priority, ready)]
-            self._ready = dict(sorted(entries, reverse=True))
-        return ready
-
-    def _create_message_record(self, number: int) -> MessageRecord:
-        """Removes a message from the plain set that contains it, and returns its new `MessageRecord`."""
-        priority = next(priority for priority, ready in self._ready.items() if ready.plain.discard(number))
-        ttl_ms = self.record.settings.ttl_ms
-        sent_ms = self._send_time_ms(number)
-        message = MessageRecord(sent_ms, MessageState.READY, priority)
-        message.expires_ms = sent_ms + SEND_TIME_RESOLUTION_MS + ttl_ms if ttl_ms else 0
-        self._add_message(number, message)
-        return message
-
-    def _set_state(self, number: int, message: MessageRecord, state: MessageState, deadline_ms: int) -> None:
-        self._remove_from_indexes(number, message)
-        message.state = state
-        message.deadline_ms = deadline_ms
-        self._add_to_indexes(number, message)
-
-    def _add_message(self, number: int, message: MessageRecord) -> None:
-        self.record.messages[number] = message
-        self._add_to_indexes(number, message)
-
-    def _add_to_indexes(self, number: int, message: MessageRecord) -> None:
-        self._counts[message.state] += 1
-        if message.state is MessageState.READY:
-            ready = self._ready_sets(message.priority)
-            if number not in self.record.requeued:
-                ready.others.add(number)
-        elif message.state is MessageState.DEAD:
-            self.dead.add(number)
-            if message.reason == _exhausted_reason(message):
-                self.exhausted.add(number)
-        if message.deadline_ms:
-            deadlines = self._follower_delays if message.state is MessageState.BEHIND else self._timers
-            deadlines.set(number, message.deadline_ms)
-
-    def _remove_from_indexes(self, number: int, message: MessageRecord) -> None:
-        self._counts[message.state] -= 1
-        if message.state is MessageState.READY:
-            self._ready[message.priority].others.discard(number)
-            self.record.requeued.pop(number, None)
-        elif message.state is MessageState.DEAD:
-            self.dead.discard(number)
-            self.exhausted.discard(number)
-        deadlines = self._follower_delays if message.state is MessageState.BEHIND else self._timers
-        deadlines.remove(number)
-
     # ---- bodies and statistics
 
     def update_body_offsets(self, copies: Iterable[tuple[int, int]]) -> None:
@@ -673,11 +463,3 @@ class Queue:
         if oldest_plain is not None:
             send_times_ms.append(self._send_time_ms(oldest_plain))
         return min(send_times_ms, default=0)
-
-
-def _exhausted_reason(message: MessageRecord) -> str:
-    return f"delivered {message.deliveries} times"
-
-
-def _first_message_number(mark: tuple[int, int]) -> int:
-    return mark[0]

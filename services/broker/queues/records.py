@@ -5,6 +5,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from cluster.aws.regions import arn_region
+from cluster.spec import AWS_REGION
 from services.broker.wire.records import KafkaRecord
 
 TAGS_MAX = 50
@@ -45,7 +47,7 @@ class QueueSettings(msgspec.Struct, frozen=True):
 
 
 class QueuePolicy(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The settings that only brokers with the feature `queue-policies` implement."""
+    """The settings that are stored apart from `QueueSettings`."""
 
     group_batches: bool = False
     """Whether one lease can take several consecutive messages of a message group."""
@@ -63,11 +65,6 @@ class QueueDefinition(msgspec.Struct, frozen=True):
     attributes: dict[str, str] = {}
     """The SQS attributes that have no counterpart in `settings` or `policy`. The state machine ignores them."""
     tags: dict[str, str] = {}
-
-    @property
-    def is_basic(self) -> bool:
-        """Whether brokers without the feature `queue-policies` implement this definition."""
-        return self.settings.deliveries_max > 0 and self == QueueDefinition(self.settings)
 
 
 def tags_error(tags: dict[str, str]) -> str:
@@ -156,6 +153,15 @@ class SendOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Deduplication ID. Further messages with this ID are dropped during the deduplication window."""
 
 
+class ReceiveAttempt(msgspec.Struct, array_like=True):
+    """The result of a receive that its consumer can repeat, while none of the messages has changed."""
+
+    numbers: list[int]
+    lease: int
+    deadline_ms: int
+    received_ms: int
+
+
 class QueueRecord(msgspec.Struct):
     """The persistent state of a queue. Sets are stored as `IdSet.words`."""
 
@@ -193,10 +199,19 @@ class QueueRecord(msgspec.Struct):
     """The ready messages that returned from a group batch, in order, each with the message number that it follows."""
     move_tasks: list[MoveTask] = []
     """The most recent move tasks, newest first. Only the first can be running."""
+    attempts: dict[str, ReceiveAttempt] = {}
+    """The recent receives that had an attempt ID, in the order in which they are checked for removal."""
 
     @property
     def definition(self) -> QueueDefinition:
         return QueueDefinition(self.settings, self.policy, self.attributes, self.tags)
+
+    @property
+    def region(self) -> str:
+        """The region in the queue's ARN, or empty for a queue that was not created with SQS's rules."""
+        if QUEUE_ARN in self.attributes:
+            return arn_region(self.attributes[QUEUE_ARN])
+        return AWS_REGION if self.policy.drop_expired else ""
 
     @property
     def running_move(self) -> MoveTask | None:

@@ -5,38 +5,34 @@ bodies locally.
 """
 
 import asyncio
-import logging
-import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain, islice
 from typing import TypeVar
 
+from cluster.aws.regions import Regions, describe_other_regions, plain_name
 from cluster.jobs import spawn_job
-from cluster.replica import Leadership, ReplicaError
+from cluster.replica import Leadership
 from cluster.replica.batching import encoded_size, split_batches
 from cluster.replica.commands import CommandRefused, ResultT
 from cluster.replica.group_commit import KeyedBatcher
-from runtime.clock_offset import wait_until_delivered
+from runtime.clock_offset import Unfinished, wait_until_delivered
 from runtime.tasks import TaskScope, wait_for_event
-from runtime.timers import aligned_delay_s
 from services.broker.node import BrokerNode
+from services.broker.queues.bodies import read_records
 from services.broker.queues.commands import (
     AcknowledgeMessages,
-    ConfigureQueue,
-    CreateQueue,
     DefineQueue,
     LeaseMessages,
-    ProcessQueueTimers,
     QueueCommand,
     Queues,
     ReceiptHandle,
+    ReceiveAttempts,
     ReceiveMessages,
     RedefineQueue,
     RedriveDeadLetters,
     ReleaseMessages,
-    RelocateMessageBodies,
     ResetQueue,
     RestoreDeadLetters,
     SendMessages,
@@ -44,6 +40,7 @@ from services.broker.queues.commands import (
     UpdateLeases,
     UpdateMove,
 )
+from services.broker.queues.maintenance import QueueMaintainer
 from services.broker.queues.mover import MessageMover
 from services.broker.queues.queue import Queue
 from services.broker.queues.records import (
@@ -55,48 +52,23 @@ from services.broker.queues.records import (
     MoveTask,
     QueueDefinition,
     QueueRecord,
-    QueueSettings,
     SendOptions,
 )
 from services.broker.shard.shard import DataShard
-from services.broker.wire.batch import iter_batches
-from services.broker.wire.records import KafkaRecord, decode_selected_records, encode_batch
-from storage.log import LogCorrupted, OffsetOutOfRange
+from services.broker.wire.records import KafkaRecord, encode_batch
 
-TICK_INTERVAL_S = 0.02
-"""Minimum seconds between two timer ticks of a shard's queues, and so the resolution of their deadlines."""
-IDLE_WAIT_S_MIN = 0.5
-"""The duration of a wait after which a shard without deadlines needs no further pause before its next wait."""
-DEADLINE_CHECK_S_MAX = 1.0
-"""The maximum seconds between checks of queue deadlines, so that a new leader soon starts enforcing them."""
-READ_BYTES = 256 << 10
 RESPONSE_BYTES_MAX = 3 * ((1 << 20) + 1024)
 """Maximum bytes of bodies and headers per response: three of the largest messages. The first message is always
 returned. gRPC clients reject more than 4 MiB by default.
 """
 READ_AHEAD_BYTES = 32 << 20
 """The bytes of bodies that are read for a batch of requests at once. Further ones are read if a response has room."""
-COPY_BATCH_MESSAGES = 500
-COPY_BATCH_BYTES = 2 << 20
-"""The size at which a compaction step stops reading bodies, so that its command stays within the size limit."""
-SPARSE_CHECK_INTERVAL_S = 10.0
-SPARSE_BYTES_MIN = 128 << 20
-"""Minimum size of a queue's message body log at which it is considered for compaction."""
-SPARSE_RATIO = 4
-"""The ratio of records to live messages at which a queue log is compacted by copying bodies to its end."""
-QUEUE_POLICIES = "queue-policies"
-"""The name of the feature that comprises `QueuePolicy`, unlimited deliveries and the commands that SQS uses."""
-RESTORE_DEAD_LETTERS = "restore-dead-letters"
-"""The name of the feature that comprises the command `RestoreDeadLetters`."""
-RELOCATION_QUEUE_ID = "relocation-queue-id"
-"""The name of the feature that checks `RelocateMessageBodies.queue_id`."""
-IMMEDIATE_PURGE = "immediate-purge"
-"""The name of the feature that comprises `ResetQueue.ignores_interval`."""
+RECEIVE_ATTEMPTS = "receive-attempts"
+"""The name of the feature that comprises the command `ReceiveAttempts`."""
 
 ItemT = TypeVar("ItemT")
 
 _DEFAULT_OPTIONS = SendOptions()
-_log = logging.getLogger(__name__)
 
 
 class QueueService:
@@ -108,17 +80,19 @@ class QueueService:
         is_supported: Callable[[str], Awaitable[bool]] | None = None,
         *,
         immediate_purge: bool = False,
+        shared_regions: bool = False,
     ) -> None:
         """Creates the service. `is_supported` returns whether the other brokers, if any, support a feature."""
         self._node = node
         self._immediate_purge = immediate_purge
+        self.regions = Regions(shared_regions, is_supported)
         self._is_supported = is_supported
         self._mover = MessageMover(node, self)
         self._sends = KeyedBatcher(self._commit_sends)
         self._receives = KeyedBatcher(self._commit_receives)
         self._lease_updates = KeyedBatcher(self._commit_lease_updates)
         self._waiting: dict[str, deque[asyncio.Event]] = {}
-        self._maintainers = [_QueueMaintainer(node, shard, self._has_feature) for shard in node.shards]
+        self._maintainers = [QueueMaintainer(node, shard) for shard in node.shards]
         for shard in node.shards:
             shard.queues.changed = self._on_queue_changed
             for name, queue in shard.queues.queues.items():
@@ -133,36 +107,52 @@ class QueueService:
             for maintainer in self._maintainers:
                 spawn_job(scope, "queue maintenance", maintainer.run)
 
-    async def catch_up(self) -> None:
+    async def catch_up(self) -> Unfinished:
         """Processes all due timers now, and waits for the dead letters to be forwarded. Raises ReplicaError."""
         for maintainer in self._maintainers:
             await maintainer.process_due_timers()
         await wait_until_delivered(lambda: not self._mover.is_forwarding)
+        return Unfinished(pending=["dead letters"] if self._mover.is_forwarding else [])
 
     # ---- queues. All methods raise CommandRefused and ReplicaError.
 
-    async def create(self, name: str, settings: QueueSettings) -> Queue:
-        command = CreateQueue(name, self._node.random.bytes(16), settings, self._node.now_ms())
-        await self._node.shard_for_key(name).propose(command)
-        return self._get_local_queue(name)
-
-    async def require_policies(self) -> None:
-        """Raises CommandRefused (UPGRADING) while a broker of an older release runs, because it would skip commands."""
-        await self._require_feature(QUEUE_POLICIES)
-
-    async def _require_feature(self, feature: str) -> None:
-        if not await self._has_feature(feature):
-            raise CommandRefused("UPGRADING")
-
-    async def _has_feature(self, feature: str) -> bool:
-        return self._is_supported is None or await self._is_supported(feature)
-
     async def define(self, name: str, definition: QueueDefinition) -> Queue:
         """Creates a queue unless one of that name exists. Returns the queue, whose definition may therefore differ."""
-        await self.require_policies()
         command = DefineQueue(name, self._node.random.bytes(16), definition, self._node.now_ms())
         await self._node.shard_for_key(name).propose(command)
         return self._get_local_queue(name)
+
+    async def define_in_region(self, reference: str, definition: QueueDefinition) -> Queue:
+        """Calls `define` with the stored name of a reference, again if another region takes that name first."""
+        while True:
+            await self.locate(reference, is_fresh=True)
+            name = self.regions.place(reference, self._region_of)
+            if name != plain_name(name) and not await self.regions.are_supported():
+                raise CommandRefused("UPGRADING")
+            queue = await self.define(name, definition)
+            if self.regions.find(reference, self._region_of) == name:
+                return queue
+
+    async def locate(self, reference: str, *, is_fresh: bool = False) -> str:
+        """Returns the stored name for a reference. Unless `is_fresh` is set, a queue of this replica is trusted."""
+        stored = self.regions.find(reference, self._region_of)
+        if not is_fresh and self._region_of(stored) is not None:
+            return stored
+        for name in (plain_name(reference), reference):
+            await self._node.shard_for_key(name).read_barrier()
+            stored = self.regions.find(reference, self._region_of)
+            if stored == name and self._region_of(name) is not None:
+                break
+        return stored
+
+    def describe_other_regions(self, reference: str) -> str:
+        """Returns the end of the error message for a missing queue."""
+        names = chain.from_iterable(shard.queues.queues for shard in self._node.shards)
+        return describe_other_regions(reference, self._region_of, names)
+
+    def _region_of(self, name: str) -> str | None:
+        queue = self._shard_queues(name).queues.get(name)
+        return None if queue is None else queue.record.region
 
     async def redefine(self, name: str, change: Callable[[QueueDefinition], QueueDefinition]) -> Queue:
         """Replaces a queue's definition with `change(definition)`. Calls `change` again after a concurrent update."""
@@ -170,32 +160,22 @@ class QueueService:
             queue = await self.get_queue(name)
             current = queue.record.definition
             changed = change(current)
-            if current.is_basic and changed.is_basic:
-                await self.propose(ConfigureQueue(name, changed.settings))
-                return self._get_local_queue(name)
-            await self.require_policies()
             if await self.propose(RedefineQueue(name, current, changed, self._node.now_ms())):
                 return self._get_local_queue(name)
 
     async def reset(self, name: str) -> None:
         """Purges a queue as SQS does. Raises CommandRefused (PURGED_RECENTLY) unless `immediate_purge` is set."""
-        await self.require_policies()
-        ignores_interval = False
-        if self._immediate_purge:
-            ignores_interval = await self._has_feature(IMMEDIATE_PURGE)
-        await self.propose(ResetQueue(name, self._node.now_ms(), ignores_interval))
+        await self.propose(ResetQueue(name, self._node.now_ms(), self._immediate_purge))
 
     async def start_move(
         self, name: str, destination: str, rate: int, allowed_sources: list[str] | None = None
     ) -> MoveTask:
         """Starts a task that moves the queue's messages to `destination` or, if that is empty, to their sources."""
-        await self.require_policies()
         task_id = self._node.random.bytes(16)
         now_ms = self._node.now_ms()
         return await self.propose(StartMove(name, task_id, destination, rate, now_ms, allowed_sources))
 
     async def cancel_move(self, name: str, task_id: bytes) -> MoveTask:
-        await self.require_policies()
         return await self.propose(UpdateMove(name, task_id, [], MoveStatus.CANCELLED, "", self._node.now_ms()))
 
     async def propose(self, command: QueueCommand[ResultT]) -> ResultT:
@@ -278,7 +258,12 @@ class QueueService:
         return delivered
 
     async def _poll(
-        self, name: str, wait_s: float, authorize: Callable[[], None], lease: Callable[[Queue], Awaitable[list[ItemT]]]
+        self,
+        name: str,
+        wait_s: float,
+        authorize: Callable[[], None],
+        lease: Callable[[Queue], Awaitable[list[ItemT]]],
+        attempt_id: str = "",
     ) -> list[ItemT]:
         """Calls `lease` whenever the queue has a ready message, until it returns any or `wait_s` has elapsed."""
         deadline_s = asyncio.get_running_loop().time() + wait_s
@@ -286,10 +271,10 @@ class QueueService:
         try:
             while not leased:
                 queue = self._shard_queues(name).queues.get(name)
-                if queue is None or not queue.has_ready_message:
+                if queue is None or not self.has_deliveries(queue, attempt_id):
                     # This replica may lag behind the one that accepted a send.
                     queue = await self.get_queue(name)
-                if queue.has_ready_message:
+                if self.has_deliveries(queue, attempt_id):
                     authorize()
                     leased = await lease(queue)
                 elif not await self._wait_for_message(name, deadline_s):
@@ -298,6 +283,16 @@ class QueueService:
             # Pass the wakeup on to the next waiter if messages remain.
             self._wake_waiters(name)
         return leased
+
+    def has_deliveries(self, queue: Queue, attempt_id: str) -> bool:
+        """Returns whether a receive would find a ready message, or would repeat an earlier attempt."""
+        return queue.has_ready_message or self.repeatable_count(queue, attempt_id) > 0
+
+    def repeatable_count(self, queue: Queue, attempt_id: str) -> int:
+        return queue.repeatable_count(attempt_id, self._node.now_ms()) if attempt_id else 0
+
+    async def supports_attempts(self) -> bool:
+        return self._is_supported is None or await self._is_supported(RECEIVE_ATTEMPTS)
 
     # ---- batched operations. Concurrent calls for one queue share a command.
 
@@ -322,29 +317,41 @@ class QueueService:
         return [(queue, list(islice(numbers, len(request)))) for request in requests]
 
     async def receive_batched(
-        self, name: str, count: int, lease_ms: int, wait_s: float, authorize: Callable[[], None] = lambda: None
+        self,
+        name: str,
+        count: int,
+        lease_ms: int,
+        wait_s: float,
+        authorize: Callable[[], None] = lambda: None,
+        attempt_id: str = "",
     ) -> list[DeliveredMessage]:
-        """Leases messages like `receive`, except that they remain available if `lease_ms` is 0."""
-        await self.require_policies()
+        """Leases messages like `receive`, except that they remain available if `lease_ms` is 0.
+
+        A call with the `attempt_id` of an earlier one gets the same messages. It requires `supports_attempts`.
+        """
 
         def lease(queue: Queue) -> Awaitable[list[DeliveredMessage]]:
-            return self._receives.submit(name, (count, lease_ms), count * self.mean_message_bytes(name, queue))
+            size = count * self.mean_message_bytes(name, queue)
+            return self._receives.submit(name, (count, lease_ms, attempt_id), size)
 
-        return await self._poll(name, wait_s, authorize, lease)
+        return await self._poll(name, wait_s, authorize, lease, attempt_id)
 
     def mean_message_bytes(self, name: str, queue: Queue) -> int:
         """Returns the mean size of the messages in a queue's log, or 0 if it has none."""
         log = self._shard_queues(name).body_log(queue)
         return log.size_bytes // max(1, log.end - log.start) if log is not None else 0
 
-    async def _commit_receives(self, name: str, requests: list[tuple[int, int]]) -> list[list[DeliveredMessage]]:
-        results = await self.propose(ReceiveMessages(name, requests, self._node.now_ms()))
+    async def _commit_receives(self, name: str, requests: list[tuple[int, int, str]]) -> list[list[DeliveredMessage]]:
+        if any(attempt_id for _, _, attempt_id in requests):
+            results = await self.propose(ReceiveAttempts(name, requests, self._node.now_ms()))
+        else:
+            without_ids = [(count, lease_ms) for count, lease_ms, _ in requests]
+            results = await self.propose(ReceiveMessages(name, without_ids, self._node.now_ms()))
         records = await self.read_bodies(name, chain.from_iterable(results), READ_AHEAD_BYTES)
         return [await self._attach_bodies(name, deliveries, records) for deliveries in results]
 
     async def update_leases(self, name: str, queue_id: bytes, updates: list[LeaseUpdate]) -> list[LeaseOutcome]:
         """Deletes delivered messages or changes their leases. Returns one outcome per update."""
-        await self.require_policies()
         return await self._lease_updates.submit((name, queue_id), updates)
 
     async def _commit_lease_updates(
@@ -374,7 +381,6 @@ class QueueService:
 
     async def restore_dead_letters(self, name: str, queue_id: bytes, numbers: list[int]) -> None:
         """Requeues dead letters that reached `deliveries_max`, and keeps their delivery counts."""
-        await self._require_feature(RESTORE_DEAD_LETTERS)
         await self.propose(RestoreDeadLetters(name, queue_id, numbers, self._node.now_ms()))
 
     async def _load_bodies(self, name: str, deliveries: Sequence[Delivery]) -> list[DeliveredMessage]:
@@ -387,7 +393,7 @@ class QueueService:
         """
         queue = self._get_local_queue(name)
         offsets = [delivery.offset for delivery in deliveries if delivery.queue_id == queue.record.id]
-        return await _read_records(self._shard_queues(name), queue, offsets, enough_bytes)
+        return await read_records(self._shard_queues(name), queue, offsets, enough_bytes)
 
     async def _attach_bodies(
         self, name: str, deliveries: Sequence[Delivery], records: dict[int, KafkaRecord]
@@ -458,118 +464,3 @@ class QueueService:
             count = len(waiting) if queue is None else min(len(waiting), queue.ready_count)
             for _ in range(count):
                 waiting.popleft().set()
-
-
-async def _read_records(
-    state: Queues, queue: Queue, offsets: Sequence[int], enough_bytes: float = math.inf
-) -> dict[int, KafkaRecord]:
-    """Returns the records at `offsets`, omitting those that have been deleted.
-
-    Stops after the read with which the records' batches reach `enough_bytes`.
-    """
-    log = state.body_log(queue)
-    wanted = set(offsets)
-    records_by_offset = dict[int, KafkaRecord]()
-    if log is None or not wanted:
-        return records_by_offset
-    first = min(wanted)
-    last = max(wanted)
-    for offset in sorted(wanted):
-        if enough_bytes <= 0:
-            break
-        if offset in records_by_offset:
-            continue
-        try:
-            parts = await log.read(offset, READ_BYTES, last + 1)
-            if not parts:
-                # That read omits a batch that extends past `last`. This one returns just that batch.
-                parts = await log.read(offset, 1, log.end)
-        except OffsetOutOfRange:
-            continue
-        data = b"".join(parts)
-        for header, start in iter_batches(data):
-            batch_offsets = range(header.base_offset, header.base_offset + header.last_offset_delta + 1)
-            if not wanted.isdisjoint(batch_offsets):
-                records = decode_selected_records(memoryview(data)[start : start + header.size], wanted, first, last)
-                records_by_offset.update((record.offset, record) for record in records)
-                enough_bytes -= header.size
-    return records_by_offset
-
-
-class _QueueMaintainer:
-    """On a shard's leader, proposes the processing of due queue timers and compacts the queue logs."""
-
-    def __init__(self, node: BrokerNode, shard: DataShard, is_supported: Callable[[str], Awaitable[bool]]) -> None:
-        self.changed = asyncio.Event()
-        """An event that is set when a queue changes, since the queue may now have an earlier deadline."""
-        self._node = node
-        self._shard = shard
-        self._state = shard.queues
-        self._is_supported = is_supported
-
-    async def run(self) -> None:
-        loop = asyncio.get_running_loop()
-        next_check_s = loop.time()
-        while True:
-            began_s = loop.time()
-            try:
-                if began_s >= next_check_s:
-                    # A compaction step that fails must not keep the timers from running.
-                    next_check_s = loop.time() + SPARSE_CHECK_INTERVAL_S
-                    if await self._compact_sparse_log():
-                        next_check_s = loop.time()
-                await self._tick_or_wait()
-            except (ReplicaError, CommandRefused, LogCorrupted) as error:
-                _log.info("queue maintenance failed; retrying", extra={"shard": self._shard.number, "why": str(error)})
-            if loop.time() - began_s < IDLE_WAIT_S_MIN or self._state.deadlines.next_deadline() is not None:
-                await asyncio.sleep(TICK_INTERVAL_S)
-
-    async def process_due_timers(self) -> None:
-        """Processes the timers that are due now, and makes `run` wait for the next one. Raises ReplicaError."""
-        now_ms = self._node.now_ms()
-        while self._state.deadlines.has_due(now_ms):
-            await self._shard.propose(ProcessQueueTimers(now_ms))
-        self.changed.set()
-
-    async def _tick_or_wait(self) -> None:
-        """Proposes the processing of due timers, or else waits for the next deadline or queue change."""
-        self.changed.clear()
-        deadline_ms = self._state.deadlines.next_deadline()
-        now_ms = self._node.now_ms()
-        if self._shard.is_active_leader and deadline_ms is not None and deadline_ms <= now_ms:
-            await self._shard.propose(ProcessQueueTimers(now_ms))
-            return
-        if deadline_ms is None:
-            wait_s = aligned_delay_s(DEADLINE_CHECK_S_MAX)
-        else:
-            remaining_s = max(0.0, (deadline_ms - now_ms) / 1000)
-            wait_s = min(DEADLINE_CHECK_S_MAX, remaining_s)
-        await wait_for_event(self.changed, wait_s)
-
-    async def _compact_sparse_log(self) -> bool:
-        """Copies the oldest live bodies of a sparse log to its end, so that older segments can be deleted.
-
-        Returns False if no log is sparse.
-        """
-        if not self._shard.is_active_leader:
-            return False
-        for name, queue in self._state.queues.items():
-            log = self._state.body_log(queue)
-            if log is None or log.size_bytes < SPARSE_BYTES_MIN:
-                continue
-            record_count = log.end - log.start
-            if record_count > SPARSE_RATIO * len(queue.live):
-                await self._relocate_oldest_bodies(name, queue)
-                return True
-        return False
-
-    async def _relocate_oldest_bodies(self, name: str, queue: Queue) -> None:
-        checks_queue_id = await self._is_supported(RELOCATION_QUEUE_ID)
-        queue_id = queue.record.id if checks_queue_id else b""
-        numbers = {offset: number for number, offset in queue.record.copies.items()}
-        offsets = list(islice(queue.live, COPY_BATCH_MESSAGES))
-        records = await _read_records(self._state, queue, offsets, COPY_BATCH_BYTES)
-        if records:
-            moved = [numbers.get(offset, offset) for offset in records]
-            batch = memoryview(encode_batch(list(records.values())))
-            await self._shard.propose(RelocateMessageBodies(name, batch, moved, self._node.now_ms(), queue_id))

@@ -13,13 +13,15 @@ import asyncio
 from enum import Enum, auto
 from typing import cast
 
+from cluster.stream.codec import ClientConnection
 from cluster.users.access import AccessControl, LoginFailed, Principal
 from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.passwords import ScramExchange
 from cluster.users.policy import Policy
 from net.security.tls import peer_common_name
 from services.broker.api.client_requests import KafkaClientRequest
-from services.broker.api.route import ClientConnection, RequestContext
+from services.broker.api.frames import FrameReader
+from services.broker.api.route import RequestContext
 from services.broker.errors import ErrorCode
 from services.broker.security.operations import CLUSTER, TOPIC, Operation, compile_operations
 from services.broker.wire.messages.connection import (
@@ -64,12 +66,13 @@ class ClientSession:
         access: AccessControl,
         logins: PasswordLogins,
         connection: ClientConnection,
-        transport: asyncio.BaseTransport,
+        reader: FrameReader,
     ) -> None:
         self._access = access
         self._logins = logins
         self._connection = connection
-        address = transport.get_extra_info("peername")
+        self._reader = reader
+        address = connection.transport.get_extra_info("peername")
         self._peer = f"{address[0]}:{address[1]}" if isinstance(address, tuple) else ""
         self._state = _State.INITIAL
         self._algorithm = ""
@@ -83,10 +86,10 @@ class ClientSession:
         self._timer: asyncio.TimerHandle | None = None
         self.expects_token = False
         """Whether the next frame is a SASL message without a request header."""
-        self.principal = self._certificate_owner(transport) or access.anonymous
+        self.principal = self._certificate_owner(connection.transport) or access.anonymous
         self._is_admitted = self._has_access()
         """Whether the connection may send requests other than those of a login."""
-        connection.limit_frames(is_limited=not self._is_admitted)
+        reader.limit_to_login(is_limited=not self._is_admitted)
         if not self._is_admitted:
             self._timer = asyncio.get_running_loop().call_later(LOGIN_S_MAX, connection.abort)
         self._unsubscribe = access.subscribe(self._close_if_revoked)
@@ -123,13 +126,14 @@ class ClientSession:
             request.identify(self.principal)
 
     def admits(self, api_key: int) -> bool:
-        """Returns whether the connection may send a request of this API. If not, the caller closes it."""
+        """Returns whether the connection may send a request of this API. If not, aborts it."""
         if self._is_admitted:
             if self.principal.policy is not None:
                 return True
         elif api_key in _LOGIN_KEYS and self._state is not _State.FAILED:
             return True
         self.request.deny(f"Kafka API {api_key} without a login")
+        self._connection.abort()
         return False
 
     # Authentication
@@ -173,7 +177,7 @@ class ClientSession:
         self._scram = None
         self._is_admitted = True
         self.expects_token = False
-        self._connection.limit_frames(is_limited=False)
+        self._reader.limit_to_login(is_limited=False)
         if self._timer is not None:
             self._timer.cancel()
         return SaslAuthenticateResponse(auth_bytes=response)

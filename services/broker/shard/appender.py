@@ -35,9 +35,12 @@ _Batch = tuple[PartitionKey, memoryview, "asyncio.Future[AppendResult]"]
 class Appender:
     """Appends to the partitions of one shard, preserving the order within each connection."""
 
-    def __init__(self, shard: DataShard, now_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, shard: DataShard, now_ms: Callable[[], int], clock_offset_ms: Callable[[], int] = lambda: 0
+    ) -> None:
         self._shard = shard
         self._now_ms = now_ms
+        self._clock_offset_ms = clock_offset_ms
         self._queued_batches: dict[int, deque[_Batch]] = {}
         """Queued batches by connection, in round-robin order."""
         self._waiting_bytes = 0
@@ -107,7 +110,8 @@ class Appender:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         leadership = self._shard.leadership
-        command = encode_append_command([(key, batch) for key, batch, _ in batches], leadership.term, self._now_ms())
+        keyed_batches = [(key, batch) for key, batch, _ in batches]
+        command = encode_append_command(keyed_batches, leadership.term, self._now_ms(), self._clock_offset_ms())
         results: list[AppendResult]
         try:
             results = cast("list[AppendResult]", await self._shard.propose_encoded(command, timeout_s=TIMEOUT_S))

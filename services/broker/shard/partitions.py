@@ -28,6 +28,9 @@ _APPEND_TAG = 0
 """The first byte of an append command. No other command starts with it."""
 _APPEND = struct.Struct(">BqiI")
 """The header of an append command: `_APPEND_TAG`, the time in milliseconds, the leader epoch and the batch count."""
+_CLOCK_OFFSET_TAG = 1
+_CLOCK_OFFSET = struct.Struct(">Bq")
+"""The prefix of an append command after an advance of the clock: the tag, and the clock's offset in milliseconds."""
 _BATCH = struct.Struct(">16siI")
 """The header of each batch in an append command: topic ID, partition number and batch length."""
 
@@ -118,13 +121,16 @@ class Partition:
         """The offset up to which read-committed consumers may read. DeleteRecords can pass an open transaction."""
         return max(self.log.start, self.producers.last_stable_offset(self.log.end))
 
-    def append(self, batch: memoryview, header: BatchHeader) -> None:
-        """Assigns the next offsets and the current leader epoch to a batch, and appends it to the log."""
+    def append(self, batch: memoryview, header: BatchHeader, timestamp_ms: int) -> None:
+        """Assigns the next offsets and the current leader epoch to a batch, and appends it to the log.
+
+        Retention counts from `timestamp_ms`, which must not be earlier than the batch's timestamps.
+        """
         end = self.log.end
         self.log.append(
             with_base_offset(batch, header, end, self.epochs[-1].epoch),
             end + header.last_offset_delta,
-            header.max_timestamp,
+            timestamp_ms,
         )
         for notify in tuple(self.watchers):
             notify()
@@ -197,7 +203,10 @@ class Partitions:
 
     def apply(self, command: memoryview) -> object:
         if command and command[0] == _APPEND_TAG:
-            return self._apply_append(command)
+            return self._apply_append(command, 0)
+        if command and command[0] == _CLOCK_OFFSET_TAG:
+            _, clock_offset_ms = _CLOCK_OFFSET.unpack_from(command)
+            return self._apply_append(command[_CLOCK_OFFSET.size :], clock_offset_ms)
         return self._codec.apply(command, self)
 
     def get_or_create(self, topic_id: bytes, number: int) -> Partition:
@@ -208,7 +217,7 @@ class Partitions:
             partition = self._partitions[key] = Partition(key, log, PartitionProducers(), [])
         return partition
 
-    def _apply_append(self, command: memoryview) -> list[AppendResult]:
+    def _apply_append(self, command: memoryview, clock_offset_ms: int) -> list[AppendResult]:
         _, now_ms, epoch, count = _APPEND.unpack_from(command)
         position = _APPEND.size
         results = []
@@ -217,10 +226,13 @@ class Partitions:
             position += _BATCH.size
             batch = command[position : position + length]
             position += length
-            results.append(self.append_batch(self.get_or_create(topic_id, number), batch, epoch, now_ms))
+            partition = self.get_or_create(topic_id, number)
+            results.append(self.append_batch(partition, batch, epoch, now_ms, clock_offset_ms))
         return results
 
-    def append_batch(self, partition: Partition, batch: memoryview, epoch: int, now_ms: int) -> AppendResult:
+    def append_batch(
+        self, partition: Partition, batch: memoryview, epoch: int, now_ms: int, clock_offset_ms: int = 0
+    ) -> AppendResult:
         """Checks a batch against the producer state, assigns its offsets and appends it."""
         header = parse_header_at(batch)
         log = partition.log
@@ -236,7 +248,11 @@ class Partitions:
             partition.epochs.append(EpochEntry(epoch, log.end))
         base_offset = log.end
         partition.producers.record_append(header, base_offset, now_ms)
-        partition.append(batch, header)
+        timestamp_ms = header.max_timestamp
+        if clock_offset_ms and timestamp_ms < now_ms:
+            # The producer's clock has not been advanced, which must not make its records older.
+            timestamp_ms = min(timestamp_ms + clock_offset_ms, now_ms)
+        partition.append(batch, header, timestamp_ms)
         time_ms = header.max_timestamp if uses_append_time else -1
         return AppendResult(ErrorCode.NONE, base_offset, log.start, time_ms)
 
@@ -260,12 +276,14 @@ class Partitions:
         ]
 
 
-def encode_append_command(batches: Sequence[tuple[PartitionKey, memoryview]], epoch: int, now_ms: int) -> bytes:
+def encode_append_command(
+    batches: Sequence[tuple[PartitionKey, memoryview]], epoch: int, now_ms: int, clock_offset_ms: int = 0
+) -> bytes:
     """Encodes a command that appends batches from `parse_produced_batch` and returns `AppendResult`s."""
-    parts: list[bytes | memoryview] = [
-        bytes((ShardSectionId.PARTITIONS,)),
-        _APPEND.pack(_APPEND_TAG, now_ms, epoch, len(batches)),
-    ]
+    parts: list[bytes | memoryview] = [bytes((ShardSectionId.PARTITIONS,))]
+    if clock_offset_ms:
+        parts.append(_CLOCK_OFFSET.pack(_CLOCK_OFFSET_TAG, clock_offset_ms))
+    parts.append(_APPEND.pack(_APPEND_TAG, now_ms, epoch, len(batches)))
     for (topic_id, number), batch in batches:
         parts += (_BATCH.pack(topic_id, number, len(batch)), batch)
     return b"".join(parts)
@@ -380,7 +398,7 @@ class EndTransaction(PartitionsCommand[None], tag="EndTransaction"):
                 self.producer_id, self.producer_epoch, self.committed, partition.log.end, self.now_ms, self.transaction
             )
             if needs_marker:
-                partition.append(memoryview(marker), parse_header_at(marker))
+                partition.append(memoryview(marker), parse_header_at(marker), self.now_ms)
 
 
 class AbortOpenTransactions(PartitionsCommand[None], tag="AbortOpenTransactions"):

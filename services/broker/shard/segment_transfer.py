@@ -159,12 +159,27 @@ class SegmentFetcher:
             raise ConnectionError(f"there is no member {member:x}")
         name, segment, position = missing
         try:
-            call = self._start_read_call(channel, missing)
-            chunks = self._throttle_chunks(_receive_chunks(call))
+            chunks = self._throttle_chunks(self._read_to_end(channel, missing))
             await self._disk.store.install_segment(name, segment, chunks, position)
         except grpc.aio.AioRpcError as error:
             error_type = FileNotFoundError if error.code() is grpc.StatusCode.NOT_FOUND else ConnectionError
             raise error_type(f"{name} at {segment.first_offset}: {error.details()}") from error
+
+    async def _read_to_end(self, channel: grpc.aio.Channel, missing: MissingSegment) -> AsyncIterator[bytes]:
+        """Yields the missing bytes. A call that times out is resumed if it has made progress."""
+        name, segment, position = missing
+        while True:
+            start = position
+            call = self._start_read_call(channel, MissingSegment(name, segment, start))
+            try:
+                async with aclosing(_receive_chunks(call)) as chunks:
+                    async for chunk in chunks:
+                        position += len(chunk)
+                        yield chunk
+                return
+            except TimeoutError:
+                if position == start:
+                    raise
 
     async def read_range(self, log: str, segment: Segment, position: int, length: int) -> bytes:
         """Reads a range of a segment that only other brokers store. Raises OSError."""

@@ -117,5 +117,4 @@ async def scenario(world: World, histories: HistoryCollection) -> None:
         await asyncio.gather(*clients)
     if violation := batches.violation or moves.violation:
         raise InvariantViolation("queue", violation)
-    if cluster.broken:
-        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    cluster.verify_invariants()

@@ -137,5 +137,4 @@ async def scenario(world: World, histories: HistoryCollection) -> None:
         await asyncio.gather(*clients)
     if work.violation:
         raise InvariantViolation("queue", work.violation)
-    if cluster.broken:
-        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    cluster.verify_invariants()

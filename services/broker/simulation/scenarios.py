@@ -14,7 +14,7 @@ from lab.sim.cluster import SimCluster
 from lab.sim.faults.processes import PowerLoss
 from lab.sim.faults.schedule import inject_swarm_faults
 from lab.sim.histories import HistoryCollection
-from lab.sim.scenario_config import InvariantViolation, ScenarioConfig, liveness_deadline
+from lab.sim.scenario_config import ScenarioConfig, liveness_deadline
 from runtime.sim import SimLimits, SwarmOptions, World
 from services.broker.simulation import queue_moves, queues, reassignment
 from services.broker.simulation.compacted import POLICIES, CompactedTraffic
@@ -129,8 +129,7 @@ async def scenario(
     async with liveness_deadline(world, RECOVERY_S_MAX, "clients are not served"):
         await asyncio.gather(*clients)
         await world.host("auditor").boot(traffic.read_and_verify_all)
-    if cluster.broken:
-        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    cluster.verify_invariants()
 
 
 def _make_scenario(plan: FaultPlan, options: SwarmOptions | None = None, **shape: Any) -> ScenarioConfig:

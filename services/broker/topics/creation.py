@@ -41,7 +41,7 @@ async def create_topic(
             name,
             partitions,
             len(node.shards),
-            dict(configs),
+            {**node.topic_defaults, **configs},
             replication_factor,
             list(assignments),
         )

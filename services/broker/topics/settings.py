@@ -1,6 +1,6 @@
 """Typed, cached topic settings for use on the request path."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from services.broker.catalog import Topic
 from services.broker.topics.configs import DEFINITIONS, LONG_MAX
@@ -35,6 +35,12 @@ class TopicSettings:
     def validates_timestamps(self) -> bool:
         """Whether the topic rejects records whose producer timestamp is too far from the broker's time."""
         return not self.log_append_time and min(self.timestamp_before_max_ms, self.timestamp_after_max_ms) < LONG_MAX
+
+    def with_clock_offset(self, offset_ms: int) -> "TopicSettings":
+        """Returns settings that also accept the timestamps of a producer whose clock has not been advanced."""
+        if not offset_ms:
+            return self
+        return replace(self, timestamp_before_max_ms=self.timestamp_before_max_ms + offset_ms)
 
     @staticmethod
     def for_topic(topic: Topic) -> "TopicSettings":

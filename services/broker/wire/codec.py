@@ -15,7 +15,7 @@ The decoder and encoder for each class and version are generated as source code 
 """
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import cache, lru_cache
 from itertools import groupby
@@ -101,6 +101,23 @@ class KafkaRequest(KafkaMessage, Generic[MessageT_co]):
         cls.response.api = cls.api
 
 
+class ReusedArray(list[MessageT]):
+    """An array of structures that many responses contain. It is encoded once per version, so it must not change."""
+
+    def __init__(self, elements: Iterable[MessageT]) -> None:
+        super().__init__(elements)
+        self._encoded: dict[int, bytes] = {}
+
+    def encoded(self, version: int, is_flexible: bool) -> bytes:
+        """Returns the encoded elements, without the array's length."""
+        if version not in self._encoded:
+            writer = MessageWriter()
+            for element in self:
+                _compile_encoder(type(element), version, is_flexible)(writer, element)
+            self._encoded[version] = b"".join(writer.finish())
+        return self._encoded[version]
+
+
 ELEMENTS_MAX = 2_000_000
 """The maximum number of array elements and tagged fields per message."""
 ELEMENT_WEIGHT = 8
@@ -125,7 +142,7 @@ def decode(kind: type[MessageT], data: memoryview, version: int, elements_max: i
 def encode(message: KafkaMessage, version: int, writer: "MessageWriter | None" = None) -> list[Buffer]:
     """Encodes a message after `writer`'s content, and returns buffers. Raises struct.error for out-of-range numbers."""
     writer = writer or MessageWriter()
-    _compile_encoder(type(message), version)(writer, message)
+    _compile_encoder(type(message), version, version >= message.api.flexible)(writer, message)
     return writer.finish()
 
 
@@ -240,9 +257,9 @@ def array_element_type(hint: object) -> type[KafkaMessage] | None:
 class _SourceBuilder:
     """Builds the source of one codec function, and the global names that the source uses."""
 
-    def __init__(self, head: str, kind: type[KafkaMessage], version: int) -> None:
+    def __init__(self, head: str, version: int, is_flexible: bool) -> None:
         self.version = version
-        self.is_flexible = version >= kind.api.flexible
+        self.is_flexible = is_flexible
         self._lines = [head]
         self._depth = 1
         self._variable_count = 0
@@ -250,6 +267,7 @@ class _SourceBuilder:
             "numbers": _array_struct,
             "read_varint": _read_varint,
             "refuse": _raise_malformed,
+            "ReusedArray": ReusedArray,
             "TooManyElements": TooManyElements,
         }
 
@@ -297,7 +315,7 @@ def _group_fields_by_format(kind: type[KafkaMessage], version: int) -> Iterator[
 @cache
 def _compile_decoder(kind: type[KafkaMessage], version: int) -> Callable[[memoryview, int], tuple[object, int]]:
     """Generates the decoder, which returns a message and the position of its end."""
-    source = _SourceBuilder("def function(data, elements_max):", kind, version)
+    source = _SourceBuilder("def function(data, elements_max):", version, version >= kind.api.flexible)
     source.add("position = elements = 0")
     message = _emit_read_message(source, kind)
     source.add(f"return {message}, position")
@@ -412,8 +430,10 @@ def _emit_skip_tagged_fields(source: _SourceBuilder) -> None:
 
 
 @cache
-def _compile_encoder(kind: type[KafkaMessage], version: int) -> Callable[[MessageWriter, object], None]:
-    source = _SourceBuilder("def function(writer, value):", kind, version)
+def _compile_encoder(
+    kind: type[KafkaMessage], version: int, is_flexible: bool
+) -> Callable[[MessageWriter, object], None]:
+    source = _SourceBuilder("def function(writer, value):", version, is_flexible)
     source.add("tail = writer.tail")
     _emit_write_message(source, kind, "value")
     return cast("Callable[[MessageWriter, object], None]", source.compile())
@@ -479,7 +499,9 @@ def _emit_write_array(source: _SourceBuilder, element: object, length: str, valu
         source.add(f"tail += numbers({number_format!r}, {length}).pack(*{value})")
         return
     element_variable = source.new_variable()
-    with source.block(f"for {element_variable} in {value}:"):
+    with source.block(f"if type({value}) is ReusedArray:"):
+        source.add(f"writer.put({value}.encoded({source.version}, {source.is_flexible}))", "tail = writer.tail")
+    with source.block("else:"), source.block(f"for {element_variable} in {value}:"):
         _emit_write(source, element, element_variable)
 
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-from services.cache.arguments import parse_integer
 from services.cache.commands.clients import close_sessions
 from services.cache.commands.table import (
     CATEGORIES,
@@ -12,8 +11,9 @@ from services.cache.commands.table import (
     lookup_command,
     subcommand_syntax_error,
 )
-from services.cache.reply import CommandError, Reply, SetReply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import CommandError, Reply, SetReply
 from services.cache.users.permissions import AclSelector
 from services.cache.users.users import User
 
@@ -24,7 +24,7 @@ _PASSWORD_BITS_MAX = 4096
 @command("ACL WHOAMI", 2, _FLAGS, "server")
 def acl_whoami(session: Session, _: Argv) -> Reply:
     """Returns the username of the current connection."""
-    return None if session.user is None else session.user.name
+    return None if session.modes.user is None else session.modes.user.name
 
 
 @command("ACL USERS", 2, f"admin {_FLAGS}", "server")
@@ -84,10 +84,10 @@ def build_setuser_command(user: User) -> Sequence[bytes]:
 
 def _enforce_permissions(session: Session, user: User) -> None:
     """Applies a user's new permissions immediately, and disconnects subscribers that lost access to a channel."""
-    clients = [client for client in session.node.sessions.values() if client.user is user]
+    clients = [client for client in session.node.sessions.values() if client.modes.user is user]
     denied = list[Session]()
     for client in clients:
-        client.refresh_fast_path()
+        client.modes.refresh()
         if not _are_subscriptions_allowed(client, user):
             denied.append(client)
     close_sessions(session, denied)
@@ -116,7 +116,7 @@ def remove_users(session: Session, argv: Argv) -> Reply:
             removed.append(user)
     if removed:
         session.replicate_command(*argv)
-    close_sessions(session, [other for other in session.node.sessions.values() if other.user in removed])
+    close_sessions(session, [other for other in session.node.sessions.values() if other.modes.user in removed])
     return len(removed)
 
 

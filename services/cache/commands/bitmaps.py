@@ -5,11 +5,11 @@ from operator import and_, or_, xor
 
 import msgspec
 
-from services.cache.arguments import parse_integer
 from services.cache.commands.strings import get_mutable_string
 from services.cache.commands.table import Argv, command
-from services.cache.reply import SYNTAX, CommandError, Reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, Reply
 
 _BAD_OFFSET = "ERR bit offset is not an integer or out of range"
 _BAD_BIT = "ERR bit is not an integer or out of range"

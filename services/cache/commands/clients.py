@@ -3,10 +3,10 @@
 import re
 from collections.abc import Iterable, Sequence
 
-from services.cache.arguments import is_integer, parse_integer
 from services.cache.commands.table import Argv, command
-from services.cache.reply import SYNTAX, CommandError, MultiReply, Reply, VerbatimString
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import is_integer, parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, MultiReply, Reply, VerbatimString
 
 _PRINTABLE = re.compile(rb"[!-~]*")
 _TYPES = {b"NORMAL": "normal", b"PUBSUB": "pubsub", b"MASTER": "master", b"REPLICA": "replica", b"SLAVE": "replica"}
@@ -81,7 +81,7 @@ def _parse_client_type(arg: bytes) -> str:
 
 
 def _client_type(session: Session) -> str:
-    return "pubsub" if session.is_subscriber else "normal"
+    return "pubsub" if session.modes.is_subscriber else "normal"
 
 
 def format_client_info(session: Session) -> bytes:
@@ -91,15 +91,15 @@ def format_client_info(session: Session) -> bytes:
     flags = "".join(
         letter
         for letter, is_set in (
-            ("P", session.is_subscriber),
-            ("x", session.queued is not None),
+            ("P", session.modes.is_subscriber),
+            ("x", session.modes.queued is not None),
             ("b", session.id in node.waiting),
             ("d", session.is_watched_key_changed),
             ("c", session.close_after_reply),
             ("e", session.is_no_evict),
             ("O", session in node.guard.monitors),
-            ("t", session.tracking is not None),
-            ("B", session.tracking is not None and session.tracking.is_broadcast),
+            ("t", session.modes.tracking is not None),
+            ("B", session.modes.tracking is not None and session.modes.tracking.is_broadcast),
         )
         if is_set
     )
@@ -118,7 +118,7 @@ def format_client_info(session: Session) -> bytes:
         "sub": node.channels.plain.count(session),
         "psub": node.channels.patterns.count(session),
         "ssub": node.channels.sharded.count(session),
-        "multi": -1 if session.queued is None else len(session.queued),
+        "multi": -1 if session.modes.queued is None else len(session.modes.queued),
         "watch": len(session.watched),
         "qbuf": stats.half_bytes,
         "qbuf-free": 0,
@@ -132,8 +132,8 @@ def format_client_info(session: Session) -> bytes:
         "tot-mem": stats.half_bytes + queued_bytes + stats.unsent_bytes,
         "events": "rw" if stats.unsent_bytes else "r",
         "cmd": session.command,
-        "user": session.user.name.decode() if session.user is not None else "(none)",
-        "redir": -1 if session.tracking is None else session.tracking.redirect,
+        "user": session.modes.user.name.decode() if session.modes.user is not None else "(none)",
+        "redir": -1 if session.modes.tracking is None else session.modes.tracking.redirect,
         "resp": session.protocol,
         "lib-name": session.library.decode(),
         "lib-ver": session.library_version.decode(),
@@ -174,7 +174,7 @@ def kill_clients(session: Session, argv: Argv) -> Reply:
                 users = session.node.users
                 if value not in users.by_name and not (users.shared is not None and users.shared.has_user(value)):
                     raise CommandError(f"ERR No such user '{value.decode('utf-8', 'surrogateescape')}'")
-                others = [other for other in others if other.user is not None and other.user.name == value]
+                others = [other for other in others if other.modes.user is not None and other.modes.user.name == value]
             case b"MAXAGE":
                 age_s = parse_integer(value, "ERR maxage is not an integer or out of range")
                 now_s = session.node.clock.monotonic_s()
@@ -218,20 +218,18 @@ def client_no_evict(session: Session, argv: Argv) -> Reply:
 @command("CLIENT NO-TOUCH", 3, "noscript loading stale", "connection")
 def client_no_touch(session: Session, argv: Argv) -> Reply:
     """Sets whether the connection's commands leave the access time of keys unchanged."""
-    session.is_no_touch = _parse_on_off(argv[2])
-    session.refresh_fast_path()
+    session.modes.is_no_touch = _parse_on_off(argv[2])
     return "OK"
 
 
 @command("CLIENT REPLY", 3, "noscript loading stale", "connection")
 def client_reply(session: Session, argv: Argv) -> Reply:
     """Turns replies ON or OFF, or skips the reply to the next command."""
-    skip_counts = {b"ON": 0, b"OFF": -1, b"SKIP": session.replies_to_skip or 1}
+    skip_counts = {b"ON": 0, b"OFF": -1, b"SKIP": session.modes.replies_to_skip or 1}
     if argv[2].upper() not in skip_counts:
         raise CommandError(SYNTAX)
-    session.replies_to_skip = skip_counts[argv[2].upper()]
-    session.refresh_fast_path()
-    return MultiReply() if session.replies_to_skip else "OK"
+    session.modes.replies_to_skip = skip_counts[argv[2].upper()]
+    return MultiReply() if session.modes.replies_to_skip else "OK"
 
 
 @command("CLIENT PAUSE", -3, "admin noscript loading stale", "connection")

@@ -3,12 +3,12 @@
 from dataclasses import dataclass
 from itertools import islice
 
-from services.cache.arguments import parse_integer
 from services.cache.commands.table import Argv, command
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.slots import LAST_SLOT, SLOTS, slot_of
-from services.cache.reply import CommandError, Reply, VerbatimString
-from services.cache.session import Session
-from services.cache.topology import ClusterView, NodeEndpoint
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import CommandError, Reply, VerbatimString
+from services.cache.server.topology import ClusterView, NodeEndpoint
 
 
 def _require_cluster_mode(session: Session) -> ClusterView:

@@ -4,12 +4,12 @@ from collections.abc import Callable
 from functools import partial
 
 from cluster.pipeline import DenialReason
-from services.cache.arguments import parse_integer
 from services.cache.commands.clients import validate_client_name
 from services.cache.commands.keys import resolve_database
 from services.cache.commands.table import Argv, BlockOnKeys, command
-from services.cache.reply import SYNTAX, CommandError, Reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, Reply
 from services.cache.users.users import UNKNOWN_USER
 
 VERSION = "7.4.0"
@@ -23,7 +23,7 @@ def ping(session: Session, argv: Argv) -> Reply:
     """Returns PONG, or the given message."""
     if len(argv) > 2:
         raise CommandError("ERR wrong number of arguments for 'ping' command")
-    if session.is_subscriber and session.protocol == 2:
+    if session.modes.is_subscriber and session.protocol == 2:
         return [b"pong", argv[1] if len(argv) == 2 else b""]
     return argv[1] if len(argv) == 2 else "PONG"
 
@@ -53,16 +53,15 @@ def quit_connection(session: Session, _: Argv) -> Reply:
 @command("RESET", 1, "noscript loading stale fast no_auth allow_busy", "connection")
 def reset(session: Session, _: Argv) -> Reply:
     """Resets the connection to its initial state."""
-    session.queued = None
+    session.modes.queued = None
     session.is_transaction_aborted = False
     session.node.reset_session(session)
     session.database = session.keyspace.databases[0]
-    session.user = session.node.users.initial_client_user
+    session.modes.user = session.node.users.initial_client_user
     session.protocol = 2
     session.name = b""
-    session.is_no_evict = session.is_no_touch = False
-    session.replies_to_skip = 0
-    session.refresh_fast_path()
+    session.is_no_evict = session.modes.is_no_touch = False
+    session.modes.replies_to_skip = 0
     return "RESET"
 
 
@@ -91,8 +90,7 @@ def _authenticate_as(
         session.node.guard.log_acl_denial(session, "auth", "toplevel", b"AUTH", name)
         session.node.requests.deny(session, [b"AUTH"], DenialReason.INVALID_CREDENTIALS.value)
         raise CommandError(UNKNOWN_USER)
-    session.user = user
-    session.refresh_fast_path()
+    session.modes.user = user
     return finish()
 
 
@@ -121,7 +119,7 @@ def hello(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
 
 
 def _finish_hello(session: Session, protocol: int, name: bytes) -> Reply:
-    if session.user is None:
+    if session.modes.user is None:
         session.node.requests.deny(session, [b"HELLO"], "hello without a login")
         raise CommandError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "

@@ -1,12 +1,12 @@
 """Diagnostic commands: SLOWLOG, LATENCY, MEMORY and MONITOR."""
 
 from runtime.memory import release_free_memory
-from services.cache.arguments import parse_integer
 from services.cache.commands.info import peak_rss_bytes, resident_bytes
 from services.cache.commands.table import SUBCOMMANDS, Argv, command
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.memory import KEY_BYTES, estimated_size
-from services.cache.reply import SYNTAX, CommandError, Reply, VerbatimString
-from services.cache.session import Session
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, Reply, VerbatimString
 
 _FLAGS = "admin noscript loading stale"
 

@@ -1,12 +1,11 @@
 """DUMP and RESTORE."""
 
-from services.cache.arguments import INTEGER_MAX, parse_integer
-from services.cache.commands.replication_rewrites import require_field_ttl_support
 from services.cache.commands.table import Argv, command
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import INTEGER_MAX, parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, Reply
 from services.cache.rdb.primitives import MalformedRdb
 from services.cache.rdb.values import VERSION_7_2, decode_dump, dump_payload_version, encode_dump, is_valid_dump
-from services.cache.reply import SYNTAX, CommandError, Reply
-from services.cache.session import Session
 from services.cache.values.hash import ExpiringHash
 from services.cache.values.stream import CONSUMER_NAME_BYTES_MAX, CONSUMER_NAME_TOO_LONG, Stream
 
@@ -54,8 +53,6 @@ def restore(session: Session, argv: Argv) -> Reply:
         names = (name for group in value.groups.values() for name in group.consumers)
         if max(map(len, names), default=0) > CONSUMER_NAME_BYTES_MAX:
             raise CommandError(CONSUMER_NAME_TOO_LONG)
-    if type(value) is ExpiringHash:
-        require_field_ttl_support(session)
     if deadline_ms and b"ABSTTL" not in options:
         deadline_ms = min(deadline_ms + session.keyspace.now_ms, INTEGER_MAX)
     is_replaced = database.remove(key) is not None
@@ -75,6 +72,6 @@ def restore(session: Session, argv: Argv) -> Reply:
         and type(value) is not ExpiringHash
         and session.keyspace.effects is not None
     ):
-        data = encode_dump(value)  # Replicas of earlier releases reject newer versions.
+        data = encode_dump(value)  # A replica of the previous release may not know the version.
     session.keyspace.rewrites.append((b"RESTORE", key, b"%d" % deadline_ms, data, b"REPLACE", b"ABSTTL"))
     return "OK"

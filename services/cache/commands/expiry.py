@@ -1,10 +1,13 @@
 """Key expiration commands."""
 
-from services.cache.arguments import INTEGER_MAX, parse_integer
 from services.cache.commands.table import Argv, command
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.database import Database
-from services.cache.reply import CommandError, Reply
-from services.cache.session import Session
+from services.cache.protocol.arguments import INTEGER_MAX, parse_integer
+from services.cache.protocol.reply import CommandError, Reply
+
+EXPIRY_OPTIONS = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), b"PXAT": (1, False)}
+"""Expiration options: the unit in milliseconds, and whether the time is relative."""
 
 
 def parse_deadline_ms(argument: bytes, unit_ms: int, since_ms: int, name: str) -> int:

@@ -12,14 +12,14 @@ from weakref import WeakKeyDictionary
 
 from services.cache.commands.functions import library_sources
 from services.cache.commands.table import Argv, BlockOnKeys, command
+from services.cache.dispatch.session import NodeBase, Session
 from services.cache.keyspace import buckets
 from services.cache.keyspace.database import Database
 from services.cache.keyspace.keyspace_snapshot import KeyspaceSnapshot
+from services.cache.protocol.reply import SYNTAX, CommandError, EncodedReply, MultiReply, Reply
 from services.cache.rdb.crc64 import crc64
 from services.cache.rdb.files import END_OF_FILE, encode_header, encode_key_prefix, encode_library, encode_select_db
 from services.cache.rdb.values import VERSION_7_0, VERSION_7_4, encode_value_parts
-from services.cache.reply import SYNTAX, CommandError, EncodedReply, MultiReply, Reply
-from services.cache.session import NodeBase, Session
 from services.cache.values.hash import ExpiringHash
 
 CHUNK_BYTES = 64 << 10

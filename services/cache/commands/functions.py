@@ -6,19 +6,19 @@ mode it is therefore not an error to load an identical library again, or to dele
 
 from weakref import WeakKeyDictionary
 
+from services.cache.algorithms.glob import matcher
 from services.cache.commands.connection import VERSION
 from services.cache.commands.numkeys import numkeys_extractor
 from services.cache.commands.scripts import script_flags, split_keys_and_args
 from services.cache.commands.table import Argv, Command, command, subcommand_syntax_error
-from services.cache.glob import matcher
+from services.cache.dispatch.session import NodeBase, Session
+from services.cache.protocol.reply import CommandError, Reply, SetReply
 from services.cache.rdb.primitives import MalformedRdb
 from services.cache.rdb.values import decode_function_dump, encode_function_dump, is_valid_dump
-from services.cache.reply import CommandError, Reply, SetReply
 from services.cache.scripts.busy_scripts import may_run_long
 from services.cache.scripts.flags import Flags, is_script_denied_on_oom
 from services.cache.scripts.invocation import Invocation
 from services.cache.scripts.libraries import Libraries, Library
-from services.cache.session import NodeBase, Session
 
 _FLAGS = "noscript stale skip_monitor no_mandatory_keys movablekeys"
 _libraries: "WeakKeyDictionary[object, Libraries]" = WeakKeyDictionary()
@@ -149,7 +149,7 @@ def restore_libraries(session: Session, argv: Argv) -> Reply:
     for code in codes:
         restored.load(code, replaces=policy == b"REPLACE", quote="", is_stored=not session.id)
     _libraries[session.node] = restored
-    # Replicas of earlier releases reject the payload of a newer Redis.
+    # A replica of the previous release may reject the payload of a newer Redis.
     session.replicate_command(*argv[:2], encode_function_dump(codes), *argv[3:])
     return "OK"
 

@@ -5,13 +5,13 @@ from dataclasses import dataclass, field
 from heapq import nlargest, nsmallest
 from itertools import islice
 
-from services.cache import geohash
-from services.cache.arguments import parse_float, parse_integer
+from services.cache.algorithms import geohash
+from services.cache.algorithms.geohash import LATITUDE_MAX, LONGITUDE_MAX, SearchArea
 from services.cache.commands.sorted_sets import add_members
 from services.cache.commands.table import Argv, command
-from services.cache.geohash import LATITUDE_MAX, LONGITUDE_MAX, SearchArea
-from services.cache.reply import NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply, WrongType
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_float, parse_integer
+from services.cache.protocol.reply import NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply, WrongType
 from services.cache.values.sorted_set import SortedSet, encode_score, member_of_entry, score_of
 
 _UNITS_M = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}

@@ -6,14 +6,15 @@ Replicas receive HSET, HDEL, HPERSIST, and HPEXPIREAT with an absolute time, so 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from services.cache.arguments import is_integer, parse_integer
+from services.cache.commands.expiry import EXPIRY_OPTIONS
 from services.cache.commands.hash_lookup import get_hash_for_read, get_hash_for_write
 from services.cache.commands.hashes import put_fields
-from services.cache.commands.replication_rewrites import replicate_rewritten_only, require_field_ttl_support
+from services.cache.commands.replication_rewrites import replicate_rewritten_only
 from services.cache.commands.table import Argv, command
-from services.cache.reply import CommandError, Reply
-from services.cache.reply_size import collect_reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import is_integer, parse_integer
+from services.cache.protocol.reply import CommandError, Reply
+from services.cache.protocol.reply_size import collect_reply
 from services.cache.values.hash import ExpiringHash, Hash
 
 DEADLINE_MS_MAX = (1 << 46) - 1
@@ -25,8 +26,6 @@ _NOT_CHANGED = 0
 _CHANGED = 1
 _DELETED = 2
 """The per-field reply codes of the HEXPIRE, HTTL and HPERSIST commands."""
-_EXPIRY_OPTIONS = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), b"PXAT": (1, False)}
-"""The time unit in milliseconds of each expiration option, and whether its time is relative."""
 _TIME_OF_COMMAND = {b"HEXPIRE": b"EX", b"HPEXPIRE": b"PX", b"HEXPIREAT": b"EXAT", b"HPEXPIREAT": b"PXAT"}
 _FIELDS_TWICE = "ERR FIELDS keyword specified multiple times"
 _CONDITIONS = frozenset({b"NX", b"XX", b"GT", b"LT"})
@@ -151,8 +150,6 @@ def set_fields_with_expiry(session: Session, argv: Argv) -> Reply:
         return 0
     if options.condition == b"FNX" and value is not None and any(field in value for field in fields):
         return 0
-    if deadline_ms is not None and deadline_ms > session.keyspace.now_ms:
-        require_field_ttl_support(session)
     fields_by_kept_deadline = dict[int, list[bytes]]()
     if type(value) is ExpiringHash and options.expiration == b"KEEPTTL":
         for field in fields:
@@ -180,7 +177,6 @@ def _expire_fields(session: Session, key: bytes, value: Hash, fields: Sequence[b
     if deadline_ms <= session.keyspace.now_ms:
         _delete_fields(session, key, value, fields)
     elif fields:
-        require_field_ttl_support(session)
         _set_deadlines(session, key, value, fields, deadline_ms)
         session.database.notify_key_changed(key, "h", "hexpire")
 
@@ -225,7 +221,7 @@ def _delete_fields(session: Session, key: bytes, value: Hash, fields: Sequence[b
 
 
 def _parse_deadline_ms(session: Session, argv: Argv, option: bytes, argument: bytes) -> int:
-    unit_ms, is_relative = _EXPIRY_OPTIONS[option]
+    unit_ms, is_relative = EXPIRY_OPTIONS[option]
     time = parse_integer(argument)
     if time < 0:
         raise CommandError("ERR invalid expire time, must be >= 0")
@@ -312,7 +308,7 @@ def _parse_options(session: Session, argv: Argv, *, is_set: bool) -> _HashExOpti
                 raise CommandError(f"ERR wrong number of arguments for '{argv[0].decode().lower()}' command")
             options.cells = _parse_fields_at(argv, position, 2 if is_set else 1, "ERR invalid number of fields")
             position += 1 + len(options.cells)
-        elif option in _EXPIRY_OPTIONS or option == untimed_option:
+        elif option in EXPIRY_OPTIONS or option == untimed_option:
             if options.expiration:
                 raise CommandError(
                     f"ERR Only one of EX, PX, EXAT, PXAT or {untimed_option.decode()} arguments can be specified"

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from services.cache.reply import WrongType
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.reply import WrongType
 from services.cache.values.hash import ExpiringHash, Hash
 
 

@@ -2,16 +2,16 @@
 
 from collections.abc import Sequence
 
-from services.cache.arguments import INTEGER_MAX, INTEGER_MIN, parse_float, parse_integer
+from services.cache.algorithms.long_double import add_long_doubles
 from services.cache.commands.hash_lookup import get_hash_for_read, get_hash_for_write
 from services.cache.commands.sampling import parse_sample_options, random_members_reply
 from services.cache.commands.scans import parse_cursor, scan_collection
 from services.cache.commands.table import Argv, command
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.database import Database
-from services.cache.long_double import add_long_doubles
-from services.cache.reply import CommandError, Reply
-from services.cache.reply_size import collect_reply
-from services.cache.session import Session
+from services.cache.protocol.arguments import INTEGER_MAX, INTEGER_MIN, parse_float, parse_integer
+from services.cache.protocol.reply import CommandError, Reply
+from services.cache.protocol.reply_size import collect_reply
 from services.cache.values.hash import ExpiringHash, Hash
 from services.cache.values.value import BULK_BUILD_ARGUMENTS_MIN
 
@@ -96,6 +96,15 @@ def _get_or_create(database: Database, key: bytes, value: Hash | None) -> Hash:
     return value
 
 
+def set_fields(value: Hash, cells: Argv, changes: list[bytes]) -> int:
+    """Writes alternating fields and values, appends them to `changes`, and returns the number of new fields."""
+    changes += cells
+    if len(cells) == 2:
+        return 1 if value.put(cells[0], cells[1]) is None else 0
+    previous_values = list(map(value.put, cells[::2], cells[1::2]))
+    return previous_values.count(None)
+
+
 def put_fields(database: Database, key: bytes, value: Hash | None, cells: Sequence[bytes]) -> int:
     """Stores alternating fields and values, without expiration, and returns the number of new fields."""
     if value is None and len(cells) > BULK_BUILD_ARGUMENTS_MIN:
@@ -103,11 +112,7 @@ def put_fields(database: Database, key: bytes, value: Hash | None, cells: Sequen
         database.put(key, Hash.from_columns(list(given), list(given.values())))
         added = len(given)
     else:
-        put = _get_or_create(database, key, value).put
-        added = 0
-        for index in range(0, len(cells), 2):
-            if put(cells[index], cells[index + 1]) is None:
-                added += 1
+        added = set_fields(_get_or_create(database, key, value), cells, [])
         if type(value) is ExpiringHash:
             removed_deadlines = sum(map(value.deadlines.remove, cells[::2]))
             if removed_deadlines:

@@ -2,12 +2,12 @@
 
 from functools import reduce
 
-from services.cache import hyperloglog
+from services.cache.algorithms import hyperloglog
 from services.cache.commands.strings import get_mutable_string
 from services.cache.commands.table import Argv, command
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.database import Database
-from services.cache.reply import CommandError, Reply
-from services.cache.session import Session
+from services.cache.protocol.reply import CommandError, Reply
 
 
 def _get_hyperloglog(database: Database, key: bytes) -> bytes | bytearray | None:

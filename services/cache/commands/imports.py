@@ -4,10 +4,10 @@ The source alone decides when a key expires, and sends a DEL. If the cache expir
 it would lose those whose deadline the source has extended meanwhile.
 """
 
-from services.cache.arguments import parse_integer
 from services.cache.commands.table import Argv, BlockOnKeys, Command, command, lookup_command
-from services.cache.reply import CommandError, Reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import CommandError, Reply
 
 HOLD_S_MAX = 3600
 

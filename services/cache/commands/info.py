@@ -12,8 +12,8 @@ from services.cache.commands.migrate import cached_connection_count
 from services.cache.commands.role import replication_info_fields
 from services.cache.commands.scripts import script_load_commands
 from services.cache.commands.table import Argv, command
-from services.cache.reply import Reply, VerbatimString
-from services.cache.session import NodeBase, Session
+from services.cache.dispatch.session import NodeBase, Session
+from services.cache.protocol.reply import Reply, VerbatimString
 
 Fields: TypeAlias = Mapping[str, object]
 
@@ -48,7 +48,7 @@ def _clients_section(node: NodeBase) -> Fields:
         "maxclients": node.settings.get_int("maxclients"),
         "blocked_clients": len(node.waiting),
         "tracking_clients": len(node.tracker.clients),
-        "pubsub_clients": sum(session.is_subscriber for session in node.sessions.values()),
+        "pubsub_clients": sum(session.modes.is_subscriber for session in node.sessions.values()),
         "watching_clients": sum(bool(session.watched) for session in node.sessions.values()),
         "total_watched_keys": len(node.keyspace.watchers),
         "total_blocking_keys": len(node.keyspace.blocked_keys),

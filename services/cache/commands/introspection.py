@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from services.cache.algorithms.glob import matcher
 from services.cache.commands.key_access_flags import keys_with_access_flags
 from services.cache.commands.table import (
     COMMANDS,
@@ -12,10 +13,9 @@ from services.cache.commands.table import (
     iter_all_commands,
     lookup_command,
 )
-from services.cache.glob import matcher
-from services.cache.reply import SYNTAX, CommandError, Reply
-from services.cache.reply_size import collect_reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.reply import SYNTAX, CommandError, Reply
+from services.cache.protocol.reply_size import collect_reply
 
 
 def _top_level_commands() -> list[Command]:

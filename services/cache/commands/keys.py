@@ -3,15 +3,15 @@
 from itertools import islice
 from zlib import crc32
 
-from services.cache.arguments import parse_integer
+from services.cache.algorithms.glob import matcher
 from services.cache.commands.scans import ScanOptions, parse_key_cursor
 from services.cache.commands.table import Argv, command
-from services.cache.glob import matcher
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.buckets import slots_sharing_bucket
 from services.cache.keyspace.database import DATABASES_MAX, Database
 from services.cache.keyspace.slots import SLOTS
-from services.cache.reply import NO_SUCH_KEY, NOT_AN_INTEGER, SYNTAX, CommandError, Reply
-from services.cache.session import Session
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import NO_SUCH_KEY, NOT_AN_INTEGER, SYNTAX, CommandError, Reply
 from services.cache.values.value import copy_of, encoding_of, type_name_of
 
 _SCANNED_KEYS_MAX = 4096

@@ -3,12 +3,12 @@
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from services.cache.arguments import INTEGER_MAX, parse_integer, parse_timeout_s
 from services.cache.commands.numkeys import numkeys_extractor, parse_numkeys
 from services.cache.commands.table import Argv, BlockOnKeys, command
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.database import Database
-from services.cache.reply import NO_SUCH_KEY, NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply, WrongType
-from services.cache.session import Session
+from services.cache.protocol.arguments import INTEGER_MAX, parse_integer, parse_timeout_s
+from services.cache.protocol.reply import NO_SUCH_KEY, NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply, WrongType
 from services.cache.values.list import ListValue
 
 _NOT_POSITIVE = "ERR value is out of range, must be positive"
@@ -43,12 +43,9 @@ def _push(database: Database, key: bytes, elements: Sequence[bytes], *, is_first
     if value is None:
         value = ListValue()
         database.put(key, value)
-    if is_first:
-        value.prepend(elements)
-    else:
-        value.append(elements)
+    length = value.push(elements, is_first=is_first)
     database.notify_key_changed(key, "l", "lpush" if is_first else "rpush")
-    return len(value)
+    return length
 
 
 @command("LINSERT", 5, "write denyoom", "list", keys=(1, 1, 1))
@@ -244,8 +241,7 @@ def _pop_elements(database: Database, key: bytes, value: ListValue, count: int, 
     """Pops up to `count` elements, and deletes the key if the list becomes empty."""
     if not count:
         return []
-    count = min(count, len(value))
-    popped = value.pop_head(count) if is_first else value.pop_tail(count)
+    popped = value.pop(count, is_first=is_first)
     database.notify_elements_removed(key, value, "l", "lpop" if is_first else "rpop")
     return popped
 

@@ -8,13 +8,13 @@ import asyncio
 from typing import cast
 from weakref import WeakKeyDictionary
 
-from services.cache.arguments import parse_integer
 from services.cache.commands.table import COMMANDS, Argv, BlockOnKeys, command
 from services.cache.commands.transactions import watch
+from services.cache.dispatch.session import NodeBase, Session
+from services.cache.protocol.arguments import parse_integer
 from services.cache.protocol.client import Client, NoReply
+from services.cache.protocol.reply import SYNTAX, CommandError, Reply
 from services.cache.rdb.values import encode_dump
-from services.cache.reply import SYNTAX, CommandError, Reply
-from services.cache.session import NodeBase, Session
 
 DEFAULT_TIMEOUT_MS = 1000
 KEPT_S = 10.0

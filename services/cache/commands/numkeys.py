@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from services.cache.arguments import is_integer, parse_integer
 from services.cache.commands.table import Argv
-from services.cache.reply import SYNTAX, CommandError
+from services.cache.protocol.arguments import is_integer, parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError
 
 
 def parse_numkeys(argv: Argv, position: int, too_many: str = SYNTAX) -> tuple[list[bytes], list[bytes]]:

@@ -2,11 +2,11 @@
 
 from collections.abc import Callable, Collection, Mapping
 
-from services.cache.channels import Subscriptions
+from services.cache.algorithms.glob import matcher
 from services.cache.commands.table import Argv, command
-from services.cache.glob import matcher
-from services.cache.reply import MultiReply, PushMessage, Reply
-from services.cache.session import Session
+from services.cache.dispatch.channels import Subscriptions
+from services.cache.dispatch.session import Session
+from services.cache.protocol.reply import MultiReply, PushMessage, Reply
 
 _FLAGS = "pubsub noscript loading stale"
 
@@ -28,8 +28,7 @@ def _subscriptions_for(session: Session, argv: Argv) -> tuple[Subscriptions, Cal
 def subscribe(session: Session, argv: Argv) -> Reply:
     """Subscribes to channels, patterns or shard channels."""
     kind, count = _subscriptions_for(session, argv)
-    session.is_subscriber = True
-    session.refresh_fast_path()
+    session.modes.is_subscriber = True
     replies = MultiReply()
     for name in argv[1:]:
         kind.add(session, name)
@@ -49,8 +48,7 @@ def unsubscribe(session: Session, argv: Argv) -> Reply:
             kind.remove(session, name)
         replies.append(PushMessage((kind.prefix + b"unsubscribe", name, count(session))))
     channels = session.node.channels
-    session.is_subscriber = channels.subscription_count(session) + channels.sharded.count(session) > 0
-    session.refresh_fast_path()
+    session.modes.is_subscriber = channels.subscription_count(session) + channels.sharded.count(session) > 0
     return replies
 
 

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Concatenate, ParamSpec
 
-from services.cache.reply import CommandError, Reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.reply import Reply
 
 P = ParamSpec("P")
 
@@ -15,7 +15,7 @@ def replicate_rewritten_only(
 ) -> Callable[Concatenate[Session, P], Reply]:
     """Ensures that replicas receive only what the handler appends to `Keyspace.rewrites`, not the command itself.
 
-    A replica of an earlier release would not know the command, and a relative time in it would mean something else.
+    A relative time in the command would mean something else on a replica.
     """
 
     @wraps(handler)
@@ -28,9 +28,3 @@ def replicate_rewritten_only(
         return reply
 
     return wrapper
-
-
-def require_field_ttl_support(session: Session) -> None:
-    """Raises CommandError while a member runs a release that cannot apply or load field deadlines."""
-    if session.node.is_primary and session.node.has_old_release_members():
-        raise CommandError("ERR hash field expiration is unavailable until all cache nodes are upgraded")

@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 
 from services.cache.commands.table import Argv, command
-from services.cache.reply import Reply
-from services.cache.session import NodeBase, Session
-from services.cache.topology import NodeEndpoint, ReplicaProgress
+from services.cache.dispatch.session import NodeBase, Session
+from services.cache.protocol.reply import Reply
+from services.cache.server.topology import NodeEndpoint, ReplicaProgress
 
 
 def _reported_master(node: NodeBase, protocol: str) -> NodeEndpoint | None:

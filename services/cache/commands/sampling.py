@@ -4,11 +4,11 @@ from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 
 from runtime import Randomness
-from services.cache.arguments import INTEGER_MAX, INTEGER_MIN, parse_integer
 from services.cache.commands.table import Argv
-from services.cache.reply import SYNTAX, CommandError, PairsReply, Reply
-from services.cache.reply_size import collect_reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import INTEGER_MAX, INTEGER_MIN, parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, PairsReply, Reply
+from services.cache.protocol.reply_size import collect_reply
 
 SAMPLE_SIZE_MAX = 1 << 20
 """Maximum size of a random sample with replacement. The limit exists because sampling blocks all clients."""

@@ -4,11 +4,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from services.cache.arguments import format_float, parse_integer
+from services.cache.algorithms.glob import matcher
 from services.cache.commands.table import Argv
-from services.cache.glob import matcher
 from services.cache.keyspace.slots import SLOTS
-from services.cache.reply import SYNTAX, CommandError, Reply
+from services.cache.protocol.arguments import format_float, parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, Reply
 
 SCAN_CURSOR_POSITIONS = {"scan": 1, "hscan": 2, "sscan": 2, "zscan": 2}
 _KEY_SCAN_MARK = SLOTS

@@ -6,23 +6,23 @@ calls are replicated one by one; EVAL itself is not.
 
 from weakref import WeakKeyDictionary
 
-from services.cache.arguments import parse_integer
 from services.cache.commands.connection import VERSION
 from services.cache.commands.numkeys import numkeys_extractor
 from services.cache.commands.table import Argv, command
-from services.cache.reply import NOT_AN_INTEGER, CommandError, Reply
+from services.cache.dispatch.session import NodeBase, Session
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import NOT_AN_INTEGER, CommandError, Reply
 from services.cache.scripts.busy_scripts import may_run_long
 from services.cache.scripts.flags import Flags, parse_shebang
 from services.cache.scripts.interpreter import sha1_hex
 from services.cache.scripts.invocation import Invocation
 from services.cache.scripts.script_cache import ScriptCache
-from services.cache.session import NodeBase, Session
 
 _FLAGS = "noscript stale skip_monitor no_mandatory_keys movablekeys"
 _SHA1_HEX_DIGITS = 40
 _EVICTABLE = b"EVICTABLE"
 """Fourth argument of a replicated or stored SCRIPT LOAD whose script came from EVAL. Clients cannot send it, because
-the command's arity is 3. Nodes of earlier releases ignore it."""
+the command's arity is 3."""
 _caches: "WeakKeyDictionary[object, ScriptCache]" = WeakKeyDictionary()
 
 

@@ -1,13 +1,13 @@
 """Server management commands."""
 
-from services.cache.arguments import parse_integer
+from services.cache.algorithms.glob import matcher
 from services.cache.commands.connection import VERSION
 from services.cache.commands.keys import parse_database_index, resolve_database
 from services.cache.commands.table import Argv, BlockOnKeys, command
-from services.cache.glob import matcher
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import NO_SUCH_KEY, SYNTAX, CommandError, Reply, VerbatimString
 from services.cache.rdb.values import encode_value
-from services.cache.reply import NO_SUCH_KEY, SYNTAX, CommandError, Reply, VerbatimString
-from services.cache.session import Session
 from services.cache.settings import ALIASES, SETTINGS, parse_output_limits
 from services.cache.values.value import encoding_of
 

@@ -4,7 +4,7 @@ from services.cache.commands.acl import build_setuser_command
 from services.cache.commands.functions import clear_libraries, library_sources
 from services.cache.commands.scripts import clear_scripts, script_load_commands
 from services.cache.commands.table import lookup_command
-from services.cache.session import NodeBase, Session
+from services.cache.dispatch.session import NodeBase, Session
 
 
 def dump_server_state(node: NodeBase) -> list[list[bytes]]:

@@ -3,14 +3,14 @@
 from collections.abc import Iterable, Sequence
 from itertools import chain
 
-from services.cache.arguments import parse_integer
 from services.cache.commands.numkeys import numkeys_extractor, parse_limit, parse_numkeys
 from services.cache.commands.sampling import parse_sample_count, sample_members
 from services.cache.commands.scans import parse_cursor, scan_collection
 from services.cache.commands.table import Argv, command
-from services.cache.reply import SYNTAX, CommandError, Reply, SetReply
-from services.cache.reply_size import collect_reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, Reply, SetReply
+from services.cache.protocol.reply_size import collect_reply
 from services.cache.values.set import LOOKUP_SIZE_RATIO, SetValue
 from services.cache.values.value import BULK_BUILD_ARGUMENTS_MIN
 
@@ -79,9 +79,19 @@ def add(session: Session, argv: Argv) -> Reply:
         database.put(key, value)
         added = len(value)
     if not added:
-        added = sum(map(value.add, argv[2:]))
+        added = add_set_members(value, argv[2:], [])
     if added:
         database.notify_key_changed(key, "s", "sadd")
+    return added
+
+
+def add_set_members(value: SetValue, members: Argv, changes: list[bytes]) -> int:
+    """Adds members to a set. Appends the new ones to `changes`, and returns their number."""
+    added = 0
+    for member in members:
+        if value.put(member, b"", replace=False) is None:
+            changes.append(member)
+            added += 1
     return added
 
 
@@ -141,7 +151,7 @@ def move(session: Session, argv: Argv) -> Reply:
     if target is None:
         target = SetValue()
         database.put(target_key, target)
-    if target.add(member):
+    if add_set_members(target, (member,), []):
         database.notify_key_changed(target_key, "s", "sadd")
     return 1
 

@@ -3,12 +3,12 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from services.cache.arguments import parse_float, parse_integer
 from services.cache.commands.hash_lookup import get_hash_for_read
 from services.cache.commands.table import Argv, command
-from services.cache.reply import SYNTAX, CommandError, Reply, WrongType
-from services.cache.reply_size import collect_reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_float, parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, Reply, WrongType
+from services.cache.protocol.reply_size import collect_reply
 from services.cache.values.hash import ExpiringHash, Hash
 from services.cache.values.list import ListValue
 from services.cache.values.set import SetValue
@@ -77,7 +77,7 @@ def sort(session: Session, argv: Argv) -> Reply:
         option = ""
     if option and session.is_in_cluster_mode:
         raise CommandError(f"ERR {option} option of SORT denied in Cluster mode.")
-    user = session.user
+    user = session.modes.user
     if option and user is not None:
         can_read_all_keys = user.is_unrestricted or user.can_read_all_keys(argv)
         if not can_read_all_keys:

@@ -5,11 +5,11 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from operator import add
 from typing import TypeAlias
 
-from services.cache.arguments import parse_float, parse_integer
 from services.cache.commands.numkeys import numkeys_extractor, parse_limit
 from services.cache.commands.table import Argv, command
-from services.cache.reply import SYNTAX, CommandError, PairsReply, Reply, WrongType
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_float, parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, PairsReply, Reply, WrongType
 from services.cache.values.set import LOOKUP_SIZE_RATIO, SetValue
 from services.cache.values.sorted_set import SortedSet
 

@@ -5,10 +5,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TypeAlias
 
-from services.cache.arguments import parse_float, parse_integer
 from services.cache.commands.table import Argv, command
-from services.cache.reply import SYNTAX, CommandError, PairsReply, Reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_float, parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, PairsReply, Reply
 from services.cache.values.sorted_set import SortedSet, encode_score, member_of_entry, score_of
 
 Range: TypeAlias = Callable[[SortedSet], tuple[int, int]]

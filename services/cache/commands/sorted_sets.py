@@ -3,13 +3,13 @@
 import math
 from collections.abc import Sequence
 
-from services.cache.arguments import parse_float, parse_integer, parse_timeout_s
 from services.cache.commands.numkeys import numkeys_extractor, parse_numkeys
 from services.cache.commands.sampling import parse_sample_options, random_members_reply
 from services.cache.commands.scans import parse_cursor, scan_collection
 from services.cache.commands.table import Argv, BlockOnKeys, command
-from services.cache.reply import NULL_ARRAY_REPLY, SYNTAX, CommandError, PairsReply, Reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_float, parse_integer, parse_timeout_s
+from services.cache.protocol.reply import NULL_ARRAY_REPLY, SYNTAX, CommandError, PairsReply, Reply
 from services.cache.values.sorted_set import SortedSet, member_of_entry, score_of
 
 _ADD_OPTIONS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
@@ -65,7 +65,7 @@ def add_members(session: Session, key: bytes, pairs: Argv, options: set[bytes]) 
         database.put(key, value)
 
     added = 0
-    updated = 0
+    changed = 0
     stored_score = None
     for member, given_score in zip(members, scores, strict=True):
         score = given_score
@@ -83,18 +83,16 @@ def add_members(session: Session, key: bytes, pairs: Argv, options: set[bytes]) 
                 continue
         elif b"XX" in options:
             continue
-        old_score = value.put(member, score)
+        is_new, is_changed = value.put(member, score)
         stored_score = score
-        if old_score is None:
-            added += 1
-        elif old_score != score:
-            updated += 1
-    if added or updated:
+        added += is_new
+        changed += is_changed
+    if changed:
         database.notify_key_changed(key, "z", "zincr" if increments else "zadd")
     if increments:
         return stored_score
     if b"CH" in options:
-        return added + updated
+        return changed
     return added
 
 

@@ -5,12 +5,12 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
-from services.cache.arguments import INTEGER_MAX, is_integer, parse_integer
 from services.cache.commands.streams import format_entries, parse_id_range, parse_stream_id
-from services.cache.commands.table import Argv, command
-from services.cache.reply import NO_SUCH_KEY, NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply
-from services.cache.reply_size import collect_reply
-from services.cache.session import Session
+from services.cache.commands.table import Argv, command, subcommand_syntax_error
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import INTEGER_MAX, decode_word, is_integer, parse_integer
+from services.cache.protocol.reply import NO_SUCH_KEY, NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply
+from services.cache.protocol.reply_size import collect_reply
 from services.cache.values.stream import (
     CLAIM_NAMES_BYTES_MAX,
     CONSUMER_NAME_BYTES_MAX,
@@ -29,18 +29,12 @@ _SCANNED_PER_CLAIM = 10
 """XAUTOCLAIM scans at most this multiple of its COUNT, as in Redis."""
 
 
-def _decode_argument(arg: bytes) -> str:
-    return arg.decode("utf-8", "surrogateescape")
-
-
 def _require_stream_and_group(session: Session, argv: Argv) -> tuple[Stream, ConsumerGroup]:
     """Returns the stream and group named by the first two arguments. Raises CommandError."""
     stream = session.database.get_typed(argv[1], Stream)
     group = None if stream is None else stream.groups.get(argv[2])
     if stream is None or group is None:
-        raise CommandError(
-            f"NOGROUP No such key '{_decode_argument(argv[1])}' or consumer group '{_decode_argument(argv[2])}'"
-        )
+        raise CommandError(f"NOGROUP No such key '{decode_word(argv[1])}' or consumer group '{decode_word(argv[2])}'")
     return stream, group
 
 
@@ -116,14 +110,9 @@ def _require_group(stream: Stream, argv: Argv) -> ConsumerGroup:
     group = stream.groups.get(argv[3])
     if group is None:
         raise CommandError(
-            f"NOGROUP No such consumer group '{_decode_argument(argv[3])}' for key name '{_decode_argument(argv[2])}'"
+            f"NOGROUP No such consumer group '{decode_word(argv[3])}' for key name '{decode_word(argv[2])}'"
         )
     return group
-
-
-def _subcommand_syntax_error(argv: Argv) -> CommandError:
-    shown_words = f"{_decode_argument(argv[1])}'. Try {_decode_argument(argv[0]).upper()} HELP."
-    return CommandError(f"ERR unknown subcommand or wrong number of arguments for '{shown_words}")
 
 
 def _parse_group_options(argv: Argv, *, creates: bool) -> tuple[bool, int | None]:
@@ -140,7 +129,7 @@ def _parse_group_options(argv: Argv, *, creates: bool) -> tuple[bool, int | None
             if entries_read < -1:
                 raise CommandError("ERR value for ENTRIESREAD must be positive or -1")
         else:
-            raise _subcommand_syntax_error(argv)
+            raise subcommand_syntax_error(argv)
     return makes_stream, None if entries_read == -1 else entries_read
 
 
@@ -327,7 +316,7 @@ def claim_entries(session: Session, argv: Argv) -> Reply:
         elif option == b"LASTID" and rest:
             last_id = parse_stream_id(rest.pop())
         else:
-            raise CommandError(f"ERR Unrecognized XCLAIM option '{_decode_argument(arg)}'")
+            raise CommandError(f"ERR Unrecognized XCLAIM option '{decode_word(arg)}'")
     if not 0 <= delivered_ms <= (now_ms or INTEGER_MAX):
         delivered_ms = now_ms
     if b"JUSTID" not in flags and len(set(ids)) < len(ids):
@@ -437,7 +426,7 @@ def describe_stream(session: Session, argv: Argv) -> Reply:
         has_count = len(argv) == 6 and argv[4].upper() == b"COUNT"
         has_valid_options = len(argv) == 4 or has_count
         if argv[3].upper() != b"FULL" or not has_valid_options:
-            raise _subcommand_syntax_error(argv)
+            raise subcommand_syntax_error(argv)
         if has_count:
             count = parse_integer(argv[5])
         if count < 0:

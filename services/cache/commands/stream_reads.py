@@ -4,7 +4,6 @@ from collections import Counter
 from dataclasses import dataclass
 from itertools import islice
 
-from services.cache.arguments import parse_integer
 from services.cache.commands.stream_groups import (
     check_claim_names,
     check_consumer_name,
@@ -15,9 +14,10 @@ from services.cache.commands.stream_groups import (
 )
 from services.cache.commands.streams import format_entries, parse_stream_id
 from services.cache.commands.table import Argv, BlockOnKeys, command
-from services.cache.reply import NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply, WrongType
-from services.cache.reply_size import collect_reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply, WrongType
+from services.cache.protocol.reply_size import collect_reply
 from services.cache.values.stream import ID_MAX, ConsumerGroup, PendingEntry, Stream, format_stream_id
 
 _OPTION_ARITY = {b"BLOCK": 1, b"COUNT": 1, b"GROUP": 2}

@@ -5,11 +5,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
-from services.cache.arguments import is_integer, parse_integer
 from services.cache.commands.replication_rewrites import replicate_rewritten_only
 from services.cache.commands.table import Argv, command
-from services.cache.reply import NO_SUCH_KEY, NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import is_integer, parse_integer
+from services.cache.protocol.reply import NO_SUCH_KEY, NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply
 from services.cache.values.stream import (
     BLOCK_ENTRIES_MAX,
     CLAIM_NAMES_BYTES_MAX,

@@ -5,19 +5,17 @@ from dataclasses import dataclass, field
 
 from xxhash import xxh3_64_hexdigest
 
-from services.cache.arguments import INTEGER_MAX, INTEGER_MIN, is_integer, parse_integer
-from services.cache.commands.expiry import expire_key, parse_deadline_ms
+from services.cache.algorithms.lcs import lcs_length, lcs_matches
+from services.cache.algorithms.long_double import add_long_doubles
+from services.cache.commands.expiry import EXPIRY_OPTIONS, expire_key, parse_deadline_ms
 from services.cache.commands.replication_rewrites import replicate_rewritten_only
 from services.cache.commands.table import Argv, command
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.database import Database
-from services.cache.lcs import lcs_length, lcs_matches
-from services.cache.long_double import add_long_doubles
-from services.cache.reply import NOT_AN_INTEGER, SYNTAX, CommandError, Reply, WrongType
-from services.cache.reply_size import collect_reply
-from services.cache.session import Session
+from services.cache.protocol.arguments import INTEGER_MAX, INTEGER_MIN, is_integer, parse_integer
+from services.cache.protocol.reply import NOT_AN_INTEGER, SYNTAX, CommandError, Reply, WrongType
+from services.cache.protocol.reply_size import collect_reply
 
-_EXPIRY_OPTIONS = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), b"PXAT": (1, False)}
-"""Expiration options: the unit in milliseconds, and whether the time is relative."""
 _COMPARISONS = frozenset({b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"})
 """The conditional options that compare a key's current value, or its digest, with their argument."""
 _DIGEST_CHARACTERS = 16
@@ -300,14 +298,14 @@ def _parse_options(session: Session, argv: Argv, begin: int, allowed: set[bytes]
     while rest:
         option = rest.pop().upper()
         names.add(option)
-        if option in _EXPIRY_OPTIONS and rest:
+        if option in EXPIRY_OPTIONS and rest:
             expiry = rest.pop(), option
         elif option not in allowed or (option in _COMPARISONS and not rest):
             raise CommandError(SYNTAX)
         elif option in _COMPARISONS:
             options.comparison = option, rest.pop()
     conditions = names & {b"NX", b"XX", *_COMPARISONS}
-    expirations = names & {*_EXPIRY_OPTIONS, b"KEEPTTL", b"PERSIST"}
+    expirations = names & {*EXPIRY_OPTIONS, b"KEEPTTL", b"PERSIST"}
     if len(conditions) > 1 or len(expirations) > 1:
         raise CommandError(SYNTAX)
     if expiry is not None:
@@ -316,7 +314,7 @@ def _parse_options(session: Session, argv: Argv, begin: int, allowed: set[bytes]
 
 
 def _parse_expiry_option(session: Session, argv: Argv, argument: bytes, option: bytes) -> int:
-    unit_ms, is_from_now = _EXPIRY_OPTIONS[option]
+    unit_ms, is_from_now = EXPIRY_OPTIONS[option]
     name = argv[0].decode().lower()
     if parse_integer(argument) <= 0:
         raise CommandError(f"ERR invalid expire time in '{name}' command")

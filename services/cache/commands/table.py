@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias, TypeVar
 
-from services.cache.reply import NULL_ARRAY_REPLY, CommandError, Reply
+from services.cache.protocol.reply import NULL_ARRAY_REPLY, CommandError, Reply
 
 Argv: TypeAlias = Sequence[bytes]
 _UNLIMITED_WORDS = 1 << 62
@@ -65,6 +65,11 @@ class Command:
     words_min: int = 0
     words_max: int = _UNLIMITED_WORDS
     """The maximum length of the argv. Both bounds are derived from `arity`."""
+
+    @property
+    def is_script(self) -> bool:
+        """Whether the command is a variant of EVAL or FCALL."""
+        return self.group == "scripting" and self.find_keys is not None
 
     def keys_of(self, argv: Argv) -> list[bytes]:
         """Returns the keys of a call. `argv` must satisfy the command's arity."""

@@ -2,11 +2,11 @@
 
 from itertools import combinations
 
-from services.cache.arguments import parse_integer
 from services.cache.commands.table import Argv, command
-from services.cache.reply import SYNTAX, CommandError, Reply, SetReply
-from services.cache.session import Session
-from services.cache.tracking import TrackingOptions
+from services.cache.dispatch.modes import TrackingOptions
+from services.cache.dispatch.session import Session
+from services.cache.protocol.arguments import parse_integer
+from services.cache.protocol.reply import SYNTAX, CommandError, Reply, SetReply
 
 _FLAGS = "noscript loading stale"
 
@@ -17,7 +17,7 @@ def client_tracking(session: Session, argv: Argv) -> Reply:
     tracking = _parse_options(session, argv[3:])
     node = session.node
     if argv[2].upper() == b"ON":
-        _validate_options(tracking, session.tracking)
+        _validate_options(tracking, session.modes.tracking)
         if tracking.is_broadcast and not tracking.prefixes:
             tracking.prefixes[b""] = None
         node.tracker.enable(session, tracking)
@@ -25,7 +25,6 @@ def client_tracking(session: Session, argv: Argv) -> Reply:
         node.tracker.disable(session)
     else:
         raise CommandError(SYNTAX)
-    session.refresh_fast_path()
     node.refresh_fast_path()
     return "OK"
 
@@ -84,7 +83,7 @@ def _validate_options(wanted: TrackingOptions, current: TrackingOptions | None) 
 @command("CLIENT CACHING", 3, _FLAGS, "connection")
 def client_caching(session: Session, argv: Argv) -> Reply:
     """Sets whether the next command's keys are tracked, in OPTIN or OPTOUT mode."""
-    tracking = session.tracking
+    tracking = session.modes.tracking
     choice = argv[2].upper()
     if tracking is None:
         raise CommandError(
@@ -105,13 +104,13 @@ def client_caching(session: Session, argv: Argv) -> Reply:
 @command("CLIENT GETREDIR", 2, _FLAGS, "connection")
 def client_getredir(session: Session, _: Argv) -> Reply:
     """Returns the client ID that receives invalidations: 0 for this connection, -1 if tracking is off."""
-    return -1 if session.tracking is None else session.tracking.redirect
+    return -1 if session.modes.tracking is None else session.modes.tracking.redirect
 
 
 @command("CLIENT TRACKINGINFO", 2, _FLAGS, "connection")
 def describe_tracking(session: Session, argv: Argv) -> Reply:
     """Returns the tracking settings of the connection."""
-    tracking = session.tracking
+    tracking = session.modes.tracking
     flags = {b"off": True}
     if tracking is not None:
         flags = {

@@ -4,11 +4,11 @@ from itertools import chain
 
 from services.cache.commands.functions import is_denied_on_oom
 from services.cache.commands.table import Argv, BlockOnKeys, Command, command, lookup_command
+from services.cache.dispatch.session import Session
 from services.cache.protocol.reader import COMMAND_BYTES_MAX, TOO_LONG
-from services.cache.reply import NULL_ARRAY_REPLY, CommandError, OutOfMemory, Reply
-from services.cache.reply_size import REPLY_DISCARDED, estimate_bytes, reply_bytes_max
+from services.cache.protocol.reply import NULL_ARRAY_REPLY, CommandError, OutOfMemory, Reply
+from services.cache.protocol.reply_size import REPLY_DISCARDED, estimate_bytes, reply_bytes_max
 from services.cache.scripts.busy_scripts import may_run_long
-from services.cache.session import Session
 
 WRITES_TOO_LARGE = "ERR the command was not executed, because the transaction's writes exceed proto-max-bulk-len"
 _SHORT_ERROR_CHARACTERS = 256
@@ -18,11 +18,10 @@ _SHORT_ERROR_CHARACTERS = 256
 @command("MULTI", 1, "noscript loading stale fast allow_busy", "transactions")
 def multi(session: Session, _: Argv) -> Reply:
     """Starts a transaction: the following commands are queued until EXEC."""
-    if session.queued is not None:
+    if session.modes.queued is not None:
         raise CommandError("ERR MULTI calls can not be nested")
-    session.queued = []
+    session.modes.queued = []
     session.is_transaction_aborted = False
-    session.refresh_fast_path()
     return "OK"
 
 
@@ -35,9 +34,9 @@ def execute(session: Session, _: Argv) -> Reply:
     replies exceed their limit, the remaining commands still run, but errors replace their strings and collections. Once
     the replicated writes exceed the same limit, further writes fail.
     """
-    if session.queued is None:
+    if session.modes.queued is None:
         raise CommandError("ERR EXEC without MULTI")
-    queued = session.queued
+    queued = session.modes.queued
     is_changed = session.is_watched_key_changed
     is_aborted = session.is_transaction_aborted
     if is_changed and session.request is not None:
@@ -103,7 +102,7 @@ def execute(session: Session, _: Argv) -> Reply:
 @command("DISCARD", 1, "noscript loading stale fast allow_busy", "transactions")
 def discard(session: Session, _: Argv) -> Reply:
     """Discards the commands queued since MULTI, and ends the transaction."""
-    if session.queued is None:
+    if session.modes.queued is None:
         raise CommandError("ERR DISCARD without MULTI")
     end_transaction(session)
     return "OK"
@@ -112,7 +111,7 @@ def discard(session: Session, _: Argv) -> Reply:
 @command("WATCH", -2, "noscript loading stale fast allow_busy", "transactions", keys=(1, -1, 1))
 def watch(session: Session, argv: Argv) -> Reply:
     """Watches keys, so that the client's next transaction aborts if one of them changes before EXEC."""
-    if session.queued is not None:
+    if session.modes.queued is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
     keyspace = session.keyspace
     for key in argv[1:]:
@@ -135,7 +134,7 @@ def calls_of(session: Session, entry: Command, argv: Argv) -> list[tuple[Command
     """Returns a command with its arguments, and for EXEC also the queued commands."""
     calls = [(entry, argv)]
     if entry.name == "exec":
-        for queued_argv in session.queued or ():
+        for queued_argv in session.modes.queued or ():
             queued_entry = lookup_command(queued_argv)
             if queued_entry is not None:
                 calls.append((queued_entry, queued_argv))
@@ -149,7 +148,6 @@ def _is_queued_command_denied_on_oom(session: Session, argv: Argv) -> bool:
 
 def end_transaction(session: Session) -> None:
     """Discards a client's queued commands and watches."""
-    session.queued = None
+    session.modes.queued = None
     session.is_transaction_aborted = False
     session.unwatch_all()
-    session.refresh_fast_path()

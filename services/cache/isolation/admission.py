@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 
 from services.cache.commands.table import COMMANDS, Argv, Command
-from services.cache.reply import CommandError
-from services.cache.session import Session
+from services.cache.dispatch.session import Session
+from services.cache.protocol.reply import CommandError
 
 NO_MAJORITY_ERROR = "READONLY no majority is reachable: this node accepts only writes that can be merged later"
 """The error for writes that need a majority. Clients recognize the READONLY prefix and try another node."""
@@ -38,7 +38,7 @@ _NO_OPTIONS = 0, 0, frozenset[bytes]()
 def check_allowed_without_quorum(session: Session, command: Command, argv: Argv) -> None:
     """Raises CommandError if the command requires a majority or is too large to merge."""
     name = command.name
-    calls = (session.queued or ()) if name == "exec" else (argv,)
+    calls = (session.modes.queued or ()) if name == "exec" else (argv,)
     if sum(ARGUMENT_OVERHEAD_BYTES + len(arg) for call in calls for arg in call) > BYTES_MAX:
         if name == "exec":
             session.node.execute(session, COMMANDS[b"DISCARD"], [b"DISCARD"])
@@ -52,7 +52,7 @@ def check_allowed_without_quorum(session: Session, command: Command, argv: Argv)
     elif (
         command.group not in _REJECTED_GROUPS
         and name not in _REJECTED_COMMANDS
-        and (session.queued is None or command.group == "connection")
+        and (session.modes.queued is None or command.group == "connection")
     ):
         return
     raise CommandError(NO_MAJORITY_ERROR)

@@ -10,17 +10,17 @@ from cluster.replica.commands import encode
 from runtime import Clock
 from runtime.timers import aligned_delay_s
 from services.cache.commands.table import Argv, Command
+from services.cache.dispatch.session import Session
 from services.cache.isolation.admission import NO_MAJORITY_ERROR, check_allowed_without_quorum
 from services.cache.isolation.merging import MergeOffer, OfflineLogEntry, decode_entry, merge_entries, mergeable_effects
 from services.cache.isolation.offline_log import BYTES_MAX, OfflineLog
 from services.cache.keyspace.database import Effect
+from services.cache.protocol.reply import CommandError
 from services.cache.replication.change_history import ChangeHistory
 from services.cache.replication.journal import Journal
 from services.cache.replication.primary import PrimaryRole
 from services.cache.replication.roles import Event, Role, RoleEventDispatcher
 from services.cache.replication.state import AdvanceMergeWatermark, CacheState
-from services.cache.reply import CommandError
-from services.cache.session import Session
 
 POLL_INTERVAL_S = 0.5
 DISABLED_POLL_INTERVAL_S = 5.0

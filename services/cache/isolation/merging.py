@@ -18,8 +18,10 @@ from msgspec.msgpack import Decoder, Encoder
 
 from cluster.replica import Command
 from services.cache.commands.table import Argv, lookup_command
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.database import Database, Effect, Keyspace
 from services.cache.node import Node
+from services.cache.protocol.reply import CommandError
 from services.cache.rdb.values import encode_dump
 from services.cache.replication.change_history import (
     ALL_DATABASES,
@@ -30,8 +32,6 @@ from services.cache.replication.change_history import (
     split_into_changes,
 )
 from services.cache.replication.state import CacheState
-from services.cache.reply import CommandError
-from services.cache.session import Session
 from services.cache.values.hash import Hash
 from services.cache.values.list import ListValue
 from services.cache.values.set import SetValue

@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterator, Sequence, Sized
 from typing import Protocol, TypeAlias, TypeVar
 
 from runtime import Clock
+from services.cache.dispatch.statistics import Statistics
 from services.cache.keyspace import buckets
 from services.cache.keyspace.expiries import ExpiryIndex
 from services.cache.keyspace.slots import BRACE, LAST_SLOT, SHARDS, SLOTS, shard_of, slot_of
-from services.cache.reply import WrongType
-from services.cache.statistics import Statistics
+from services.cache.protocol.reply import WrongType
 from services.cache.values.hash import ExpiringHash, Hash
 from services.cache.values.numbers import DIGITS_MAX, intern_number
 

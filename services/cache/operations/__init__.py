@@ -1,1 +1,1 @@
-"""Operator tooling for the cache: chaos traffic, console views and simulation."""
+"""Operator tooling for the cache: chaos traffic, console pages and simulation."""

@@ -3,7 +3,7 @@
 import argparse
 import os
 
-from plugin.arguments import add_data_dir
+from plugin.arguments import add_addresses_option, add_data_dir
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
@@ -12,12 +12,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     text = "load an RDB file, or follow a running Redis or Valkey until the cut-over"
     parser = actions.add_parser("import", help=text, description=f"{text[0].upper()}{text[1:]}.")
     parser.add_argument("source", metavar="SOURCE", help="an RDB file, or redis[s]://[[USER]:PASSWORD@]HOST[:PORT]")
-    parser.add_argument(
-        "--to",
-        metavar="URL",
-        default=os.environ.get("REDIS_URL"),
-        help="the cache (default: $REDIS_URL, or that of the cluster in --data-dir)",
-    )
+    add_addresses_option(parser, "--to", "REDIS_URL", "the cache", "URL")
     existing = parser.add_mutually_exclusive_group()
     existing.add_argument("--flush", action="store_true", help="delete all keys in the cache first")
     existing.add_argument("--merge", action="store_true", help="keep the cache's keys, except those that SOURCE has")

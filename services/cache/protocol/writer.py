@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Mapping
 
-from services.cache.arguments import format_float
-from services.cache.reply import (
+from services.cache.protocol.arguments import format_float
+from services.cache.protocol.reply import (
     CommandError,
     EncodedReply,
     MultiReply,

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice, repeat
 
-from services.cache.arguments import INTEGER_MAX
+from services.cache.protocol.arguments import INTEGER_MAX
 from services.cache.rdb.packed import decode_listpack, encode_listpack, encode_listpack_integer, encode_listpack_strings
 from services.cache.rdb.primitives import (
     STRING_BYTES_MAX,

@@ -11,16 +11,16 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from cluster.replica.commands import Steps
-from services.cache.arguments import parse_float
 from services.cache.commands.table import Argv, lookup_command
-from services.cache.fast_path import FAST_PATHS
+from services.cache.dispatch.fast_path import FAST_PATHS
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.buckets import KEYS_MAX
 from services.cache.keyspace.database import Database, Effect
 from services.cache.keyspace.slots import BRACE, LAST_SLOT, slot_of
 from services.cache.node import Node
+from services.cache.protocol.arguments import parse_float
+from services.cache.protocol.reply import CommandError
 from services.cache.replication.change_history import decode_effects_in_steps
-from services.cache.reply import CommandError
-from services.cache.session import Session
 from services.cache.values.hash import Hash
 from services.cache.values.list import ListValue
 from services.cache.values.numbers import DIGITS_MAX, intern_number
@@ -88,15 +88,15 @@ def _set_scores(value: SortedSet, argv: Argv) -> None:
     value.update(argv[3::2], map(parse_float, argv[2::2]))
 
 
-def _element_count_to_pop(value: ListValue, argv: Argv) -> int:
-    return min(int(argv[2]), len(value)) if len(argv) > 2 else 1
+def _pop_count(argv: Argv) -> int:
+    return int(argv[2]) if len(argv) > 2 else 1
 
 
 _COLLECTIONS: Mapping[bytes, tuple[type, Callable[[Any, Argv], object]]] = {
-    b"LPUSH": (ListValue, lambda value, argv: value.prepend(argv[2:])),
-    b"RPUSH": (ListValue, lambda value, argv: value.append(argv[2:])),
-    b"LPOP": (ListValue, lambda value, argv: value.pop_head(_element_count_to_pop(value, argv))),
-    b"RPOP": (ListValue, lambda value, argv: value.pop_tail(_element_count_to_pop(value, argv))),
+    b"LPUSH": (ListValue, lambda value, argv: value.push(argv[2:], is_first=True)),
+    b"RPUSH": (ListValue, lambda value, argv: value.push(argv[2:], is_first=False)),
+    b"LPOP": (ListValue, lambda value, argv: value.pop(_pop_count(argv), is_first=True)),
+    b"RPOP": (ListValue, lambda value, argv: value.pop(_pop_count(argv), is_first=False)),
     b"SADD": (SetValue, _add_members),
     b"HSET": (Hash, _set_fields),
     b"ZADD": (SortedSet, _set_scores),

@@ -33,7 +33,7 @@ class PrimaryDigests(Command[CacheState, None], tag="Compared"):
 
     mark: StreamSequenceNumber
     branches: list[bytes]
-    """Empty digests, sent only for compatibility: they make release 0.3 skip the comparison."""
+    """Unused. Release 0.6 requires the field."""
     digests: tuple[bytes, ...] = ()
     """One digest per slot range; empty for a range that the primary has delegated to another node."""
 
@@ -133,14 +133,14 @@ class ConsistencyCheck:
             shard = (number * SLOTS_PER_DIGEST) >> SHARD_BITS
             is_served = served is None or served[shard]
             served_digests.append(digest if is_served else b"")
-        entry = PrimaryDigests(mark, branches=[b""] * len(served_digests), digests=tuple(served_digests))
+        entry = PrimaryDigests(mark, branches=[], digests=tuple(served_digests))
         try:
             await self._replica.propose(encode(entry), timeout_s=QUORUM_TIMEOUT_S)
         except ReplicaError as error:
             _log.info("the consistency check was skipped", extra={"reason": str(error)})
 
     def on_primary_digests(self, entry: PrimaryDigests) -> None:
-        """Compares the primary's digests with this node's. Ignores an entry without digests (from an old release)."""
+        """Compares the primary's digests with this node's. Entries in old logs have none."""
         if entry.digests:
             self._primary = entry
             self._compare()

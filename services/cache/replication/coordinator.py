@@ -11,7 +11,7 @@ from cluster.replica.commands import encode
 from runtime import Runtime
 from runtime.tasks import TaskScope, wait_for_event
 from runtime.timers import aligned_delay_s
-from services.cache.config import CacheSection
+from services.cache.config import CacheConfig
 from services.cache.isolation.isolation import NetworkPartitionMode
 from services.cache.isolation.merging import MergeOffer
 from services.cache.isolation.offline_log import OfflineLog
@@ -33,14 +33,12 @@ from services.cache.replication.state import (
     ReclaimShards,
     RevokeDelegation,
 )
-from services.cache.topology import Topology
+from services.cache.server.topology import Topology
 
 POLL_INTERVAL_S = 0.5
 ANNOUNCED_POLL_INTERVAL_S = 1.0
 ANNOUNCE_S_MAX = 5.0
 
-FEATURES = "features"
-"""The key in a member's address map whose value lists the features that the member supports."""
 
 _log = logging.getLogger(__name__)
 
@@ -70,7 +68,7 @@ class Coordinator:
         frontend: ClientFrontend,
         offline_log: OfflineLog,
         runtime: Runtime,
-        section: CacheSection,
+        config: CacheConfig,
         *,
         take_snapshot: Callable[[], None],
         relay_address: str,
@@ -79,15 +77,14 @@ class Coordinator:
         self._replica = replica
         self._frontend = frontend
         self._addresses = {
-            "redis": section.advertise or section.listen,
-            "sentinel": section.advertised_address(section.sentinel_listen),
-            "cluster": section.advertised_address(section.cluster_listen),
-            # Release 0.3 keeps unknown entries here, also in its snapshots, but would drop a new command field.
-            FEATURES: "hash-field-expiration",
+            "redis": config.advertised_address("client"),
+            "sentinel": config.advertised_address("sentinel"),
+            "cluster": config.advertised_address("cluster"),
+            "features": "hash-field-expiration",  # Release 0.6 disables what a member does not report.
         }
-        state.node.has_old_release_members = self._has_old_release_members
         clock = runtime.clock
         dispatch = self.dispatch
+        section = config.cache
         election_s = section.election_ms / 1000
         is_merge_enabled = section.isolated == "merge"
         answers_alone = section.acknowledge == "one"
@@ -112,13 +109,6 @@ class Coordinator:
         replica.on_leadership(lambda _: dispatch(Event.LEADERSHIP_CHANGED))
         self._leadership_changed = asyncio.Event()
         replica.on_leadership(lambda _: self._leadership_changed.set())
-
-    def _has_old_release_members(self) -> bool:
-        """Returns whether any current member last reported a release that lacks hash field expiration."""
-        removed = self._replica.members.removed
-        return any(
-            FEATURES not in addresses for member, addresses in self._state.addresses.items() if member not in removed
-        )
 
     # ---- events and actions
 

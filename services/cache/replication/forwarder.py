@@ -17,13 +17,13 @@ from cluster.replica.replica import COMMAND_BYTES_MAX
 from runtime import Randomness
 from runtime.timers import aligned_delay_s
 from services.cache.commands.table import Argv, BlockOnKeys
+from services.cache.dispatch.session import Session
+from services.cache.protocol.reply import CommandError, EncodedReply, Reply
 from services.cache.protocol.writer import encode_reply
 from services.cache.replication.journal import QUORUM_TIMEOUT_S, Journal
 from services.cache.replication.roles import DELEGATES, Role
 from services.cache.replication.state import CacheState
-from services.cache.reply import CommandError, EncodedReply, Reply
-from services.cache.session import Session
-from services.cache.topology import ClusterView, Topology
+from services.cache.server.topology import ClusterView, Topology
 from services.cache.users.users import User
 
 POLL_INTERVAL_S = 1.0
@@ -147,7 +147,7 @@ class CommandForwarder:
         node = self._state.node
         session = Session(node, node.next_client_id())
         session.protocol = protocol
-        session.user = self._superuser
+        session.modes.user = self._superuser
         session.cluster = ClusterView(self._topology)
         node.keyspace.update_time()
         try:

@@ -13,10 +13,10 @@ from net.http.address import split_address
 from runtime import Net
 from runtime.open_files import connection_limit
 from runtime.real.keepalive import set_keepalive
-from services.cache.connection import TOO_MANY_CLIENTS, Connection, socket_address
-from services.cache.port import CachePort
 from services.cache.protocol.reader import CommandReader, are_strings
 from services.cache.requests.protocol import RedisProtocol
+from services.cache.server.connection import TOO_MANY_CLIENTS, Connection, socket_address
+from services.cache.server.port import CachePort
 
 PRIMARY_WAIT_S = 6.0
 """Maximum seconds that a new client connection waits until it is connected to a primary. It exceeds the default of

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from cluster.raft.core import ProposalDropped
 from cluster.replica import Replica
 from services.cache.commands.table import BlockOnKeys
-from services.cache.reply import Reply
+from services.cache.protocol.reply import Reply
 
 POLL_INTERVAL_S = 0.002
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 
 from cluster.pipeline import OK, RECEIVED, OperationCounts, Outcome
 from services.cache.commands.table import iter_all_commands
-from services.cache.statistics import CommandStats, Statistics
+from services.cache.dispatch.statistics import CommandStats, Statistics
 
 BOUNDS_S = tuple((1 << power) / 1e6 for power in range(26))
 """The upper bounds in seconds of the buckets of `CommandStats`."""

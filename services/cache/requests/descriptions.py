@@ -7,7 +7,7 @@ from typing import Final
 from cluster.pipeline import DENIED, FAILED, REJECTED, Outcome
 from services.cache.commands.key_access_flags import channels_of
 from services.cache.commands.table import Argv, Command, lookup_command
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
 
 OTHER_CODE: Final = "other"
 """The code of an error whose first word Redis does not define. Scripts can return any word."""

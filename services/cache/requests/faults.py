@@ -11,22 +11,24 @@ unknown, has the wrong number of arguments, is denied, or gets `MOVED` or `CROSS
 - A delayed command or reply is lost if its node closes the connection, for example after a failover or `CLIENT KILL`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import starmap
+from typing import ClassVar
 
 from cluster.pipeline import OK, PARTIAL, ClientRequest, Operation
-from cluster.pipeline.core import FaultSupport
+from cluster.pipeline.core import FaultSupport, OpenConnection
 from cluster.pipeline.faults import rule
 from cluster.pipeline.faults.rule import FaultKind
-from cluster.pipeline.log_entry import identity_digest
+from cluster.pipeline.log_entry import Role, identity_digest
+from net.bearer import INTERNAL_CLIENT
 from services.cache.commands.scans import SCAN_CURSOR_POSITIONS, can_mark_cursor
 from services.cache.commands.table import SUBCOMMANDS, Argv, Command, iter_all_commands, lookup_command
 from services.cache.commands.transactions import calls_of
-from services.cache.requests.protocol import RedisRequest
-from services.cache.requests.transient_errors import codes_of_call, codes_of_command, is_script
+from services.cache.dispatch.session import Session
+from services.cache.requests.protocol import PROTOCOL, RedisRequest
+from services.cache.requests.transient_errors import codes_of_call, codes_of_command
 from services.cache.requests.writes import POLLS, WriteSummary
 from services.cache.scripts.interpreter import sha1_hex
-from services.cache.session import Session
 from services.cache.values.value import encoding_of
 
 _REQUEST_KINDS: frozenset[FaultKind] = frozenset({rule.DROP_REQUEST, rule.DELAY})
@@ -46,7 +48,7 @@ _XREAD_OPTION_WORDS_MAX = 12
 def prepare_request(request: RedisRequest, session: Session, argv: Argv) -> None:
     """Records the faults that an admitted command can get, and its writes."""
     command = lookup_command(argv)
-    kinds = set(_REQUEST_KINDS if session.replies_to_skip else rule.NETWORK_KINDS)
+    kinds = set(_REQUEST_KINDS if session.modes.replies_to_skip else rule.NETWORK_KINDS)
     request.possible_faults = kinds
     if command is None or session.node.mode == b"sentinel":
         return
@@ -55,20 +57,26 @@ def prepare_request(request: RedisRequest, session: Session, argv: Argv) -> None
     calls = calls_of(session, command, argv)
     for called, call_argv in calls:
         request.writes.add(called, call_argv, session.keyspace.now_ms)
-    if is_script(command) or command.name == "exec":
+    if command.is_script or command.name == "exec":
         request.identity = identity_digest(starmap(_name_call, calls))
     if "blocking" in command.flags and command.name in POLLS:
         request.block_s = _block_s(command, argv)
     is_conditional_set = command.name == "set" and any(word.upper() in (b"NX", b"XX") for word in argv[3:])
     request.is_conditional = command.name in _CONDITIONAL_WRITES or is_conditional_set
-    if session.replies_to_skip:
+    if session.modes.replies_to_skip:
         return
     request.possible_errors = codes_of_call(session, command, argv)
     if request.possible_errors:
         kinds.add(rule.ERROR)
-    is_immediate_scan = command.name in SCAN_CURSOR_POSITIONS and session.queued is None
+    is_immediate_scan = command.name in SCAN_CURSOR_POSITIONS and session.modes.queued is None
     if is_immediate_scan and _can_get_empty_page(session, command, argv):
         kinds.add(rule.PARTIAL)
+
+
+def list_connections(sessions: Mapping[int, Session]) -> list[OpenConnection]:
+    """Returns the connections that an outage closes."""
+    internal_name = INTERNAL_CLIENT.encode()
+    return [OpenConnection(PROTOCOL, session.close) for session in sessions.values() if session.name != internal_name]
 
 
 def _name_call(command: Command, argv: Argv) -> bytes:
@@ -119,6 +127,21 @@ def _can_get_empty_page(session: Session, command: Command, argv: Argv) -> bool:
 class RedisFaultSupport(FaultSupport):
     """The faults of the cache and its Sentinel. It reads what `prepare_request` has recorded."""
 
+    roles: ClassVar = {
+        **dict.fromkeys(("BLMPOP", "BLPOP", "BRPOP", "BZMPOP", "BZPOPMAX", "BZPOPMIN"), Role.POP),
+        **dict.fromkeys(("GETDEL", "LMPOP", "LPOP", "RPOP", "SPOP", "ZMPOP", "ZPOPMAX", "ZPOPMIN"), Role.POP),
+        **dict.fromkeys(("BLMOVE", "BRPOPLPUSH", "LMOVE", "RPOPLPUSH"), Role.MOVE),
+        **dict.fromkeys(("SET", "SETEX", "PSETEX", "MSET", "HSET", "HMSET"), Role.OVERWRITE),
+        **dict.fromkeys(("INCR", "INCRBY", "INCRBYFLOAT"), Role.INCREMENT),
+        **dict.fromkeys(("DEL", "UNLINK"), Role.DELETE),
+        **dict.fromkeys(("RENAME", "RENAMENX"), Role.RENAME),
+        **dict.fromkeys(("EXISTS", "TYPE", "WATCH"), Role.PROBE),
+        **dict.fromkeys(("EVAL", "EVALSHA", "FCALL"), Role.SCRIPT),
+        **dict.fromkeys(("EVAL_RO", "EVALSHA_RO", "FCALL_RO"), Role.READ_ONLY_SCRIPT),
+        "EXEC": Role.CLAIM,
+        "XACK": Role.ACKNOWLEDGE,
+    }
+
     def __init__(self) -> None:
         self._codes: dict[str, list[str]] = {}
         self._kinds: dict[str, frozenset[FaultKind]] = {}
@@ -155,7 +178,7 @@ class RedisFaultSupport(FaultSupport):
         if request.outcome not in (OK, PARTIAL):  # A queued command has the outcome RECEIVED.
             return False
         command = request.command
-        is_explored = command.group in _DATA_GROUPS or command.name in _OTHER_EXPLORED or is_script(command)
+        is_explored = command.group in _DATA_GROUPS or command.name in _OTHER_EXPLORED or command.is_script
         if not is_explored or _is_empty_poll(request):
             return False
         if kind == rule.PARTIAL and request.is_reply_empty:

@@ -13,30 +13,30 @@ The replies to earlier commands are always sent. A command is also postponed whi
 """
 
 import asyncio
-from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any
 
 from cluster.pipeline import CANCELLED, OK, PARTIAL
 from cluster.pipeline.faults import rule
+from cluster.pipeline.faults.effects import InjectedDrop, InjectedError, ResponseBacklog, intercept_request
 from cluster.pipeline.faults.fault import Fault
 from net.bearer import INTERNAL_CLIENT
-from services.cache import cluster_mode
-from services.cache.command_gate import CommandGate
 from services.cache.commands.scans import empty_page
 from services.cache.commands.table import Argv, lookup_command
 from services.cache.commands.transactions import end_transaction
+from services.cache.dispatch import cluster_mode
+from services.cache.dispatch.session import Session
 from services.cache.node import Node
-from services.cache.output import OutputBuffer
 from services.cache.protocol.reader import are_strings
+from services.cache.protocol.reply import CommandError, Reply
 from services.cache.protocol.writer import encode_error, encode_reply
-from services.cache.reply import CommandError, Reply
 from services.cache.requests.faults import prepare_request
 from services.cache.requests.protocol import RedisRequest
 from services.cache.requests.recorder import RequestRecorder
 from services.cache.requests.transient_errors import error_message
-from services.cache.session import Session
+from services.cache.server.command_gate import CommandGate
+from services.cache.server.output import OutputBuffer
 
 DELAYED_REPLIES_MAX = 1024
 """The number of a connection's replies that can have a delay of their own. Each has a task, however small it is."""
@@ -49,7 +49,12 @@ _INTERNAL_CLIENT_NAME = INTERNAL_CLIENT.encode()
 
 
 class ConnectionFaults:
-    """Asks for the fault of each command of a connection, and produces it. The command is in `Session.request`."""
+    """Asks for the fault of each command of a connection, and produces it. The command is in `Session.request`.
+
+    While a reply is delayed, it is also the output buffer's `ReplyGate`, and holds all later output.
+    """
+
+    holds = True
 
     def __init__(
         self,
@@ -69,7 +74,7 @@ class ConnectionFaults:
         self._output = output
         self._gate = gate
         self._resume = resume
-        self._delayed_replies = _DelayedReplies(output, gate)
+        self._backlog = ResponseBacklog(lambda: None, self._restore_gate, session.close)  # `output` limits the bytes.
         self._claim: asyncio.Task[None] | None = None
         """The task that waits until another node has numbered the current command."""
         self._is_chosen = False
@@ -79,7 +84,7 @@ class ConnectionFaults:
 
     @property
     def is_delaying_replies(self) -> bool:
-        return self._output.gate is self._delayed_replies
+        return self._output.gate is self
 
     # ---- before a command
 
@@ -106,12 +111,15 @@ class ConnectionFaults:
             command_bytes = sum(map(len, argv))
             fault.run_late(partial(self._end_delay, postponed, argv), command_bytes)
             fault.is_applied = False  # Until it has run: the node may close the connection first.
-        elif fault.kind == rule.DROP_REQUEST:
+            return False
+        try:
+            intercept_request(request, fault)
+        except InjectedDrop:
             self._node.requests.report_outcome(argv, CANCELLED)
             self._recorder.abandon(CANCELLED)
             self._close_connection()
-        elif fault.kind == rule.ERROR:
-            replies.append(self._reject(argv, fault.code))
+        except InjectedError as error:
+            replies.append(self._reject(argv, error.code))
             self._recorder.end()
         else:
             return True
@@ -126,7 +134,7 @@ class ConnectionFaults:
         if request.operation.name == "HELLO" and argv[-1] == _INTERNAL_CLIENT_NAME:
             return None  # The request that identifies Orrery's own client.
         if session.cluster is not None and not cluster_mode.is_served_here(self._node, session, argv):
-            request.awaits_slot = not session.replies_to_skip
+            request.awaits_slot = not session.modes.replies_to_skip
             return None
         self._is_chosen = True
         prepare_request(request, session, argv)
@@ -140,7 +148,7 @@ class ConnectionFaults:
         assert command is not None
         error = CommandError(error_message(command, code))
         session.command = command.name
-        session.is_transaction_aborted = session.queued is not None
+        session.is_transaction_aborted = session.modes.queued is not None
         if command.name == "exec":
             end_transaction(session)
         session.keyspace.statistics.usages[command.name].rejected += 1
@@ -203,25 +211,24 @@ class ConnectionFaults:
         if fault is None:
             return True
         fault.is_applied = request.outcome in (OK, PARTIAL)
+        has_too_many_delays = fault.kind == rule.DELAY_RESPONSE and len(self._backlog.delays) >= DELAYED_REPLIES_MAX
         if fault.kind == rule.PARTIAL and fault.is_applied:
             replies[start:] = [encode_reply(empty_page(argv), self._session.protocol)]
-        elif fault.kind == rule.PARTIAL or (fault.kind == rule.DELAY_RESPONSE and self._delayed_replies.is_full):
+        elif fault.kind == rule.PARTIAL or has_too_many_delays:
             fault.withdraw()
-        elif fault.kind == rule.DELAY_RESPONSE:
-            self._send_earlier_replies(replies, start)
-            self._delayed_replies.begin(fault)
-        elif fault.kind == rule.DROP_RESPONSE:
-            self._send_earlier_replies(replies, start)
-            replies.clear()
-            self._output.send(b"")  # The gate holds it like the reply, and the connection closes only afterwards.
-            self._close_connection()
-            return False
+        elif fault.kind in (rule.DELAY_RESPONSE, rule.DROP_RESPONSE):
+            self._session.keyspace.statistics.sent_bytes += sum(map(len, replies[:start]))
+            self._output.send_parts(replies[:start])  # The fault does not affect the earlier replies.
+            del replies[:start]
+            try:
+                self._backlog.intercept(fault)
+            except InjectedDrop:
+                replies.clear()
+                self._output.send(b"")  # The gate holds it like the reply, and the connection closes only afterwards.
+                self._close_connection()
+                return False
+            self._output.gate = self
         return True
-
-    def _send_earlier_replies(self, replies: list[bytes], start: int) -> None:
-        self._session.keyspace.statistics.sent_bytes += sum(map(len, replies[:start]))
-        self._output.send_parts(replies[:start])
-        del replies[:start]
 
     def _close_connection(self) -> None:
         self._session.close_after_reply = True
@@ -229,54 +236,22 @@ class ConnectionFaults:
 
     def close(self) -> None:
         """Stops the timers of a connection that has closed."""
-        self._delayed_replies.cancel()
+        self._restore_gate()
+        self._backlog.cancel()
 
-
-class _DelayedReplies:
-    """A `ReplyGate` that replaces an output buffer's gate while a reply is delayed, and holds all later output."""
-
-    holds = True
-
-    def __init__(self, output: OutputBuffer, gate: CommandGate) -> None:
-        self._output = output
-        self._gate = gate
-        self._delays: deque[tuple[asyncio.Task[None], list[Callable[[], None]]]] = deque()
-        """Each delay, with the callbacks that release the output from its reply up to the next delayed one."""
-
-    @property
-    def is_full(self) -> bool:
-        return len(self._delays) >= DELAYED_REPLIES_MAX
-
-    def begin(self, fault: Fault) -> None:
-        """Holds the output from now on, until the fault's delay and all earlier ones have ended."""
-        timer = asyncio.get_running_loop().create_task(fault.wait())
-        timer.add_done_callback(self._release_due_replies)
-        self._delays.append((timer, []))
-        self._output.gate = self
+    # ---- delayed replies
 
     def call_when_committed(self, release: Callable[[], None]) -> None:
-        _, releases = self._delays[-1]
-        releases.append(release)
+        self._backlog.send(partial(self._pass_to_gate, release))
 
-    def _release_due_replies(self, _: object) -> None:
-        while self._delays:
-            timer, releases = self._delays[0]
-            if not timer.done():
-                break
-            self._delays.popleft()
-            if not self._delays:
-                self._output.gate = self._gate
-            for release in releases:
-                if self._gate.holds:
-                    self._gate.call_when_committed(release)
-                else:
-                    release()
+    def _pass_to_gate(self, release: Callable[[], None]) -> None:
+        if self._gate.holds:
+            self._gate.call_when_committed(release)
+        else:
+            release()
 
-    def cancel(self) -> None:
+    def _restore_gate(self) -> None:
         self._output.gate = self._gate
-        while self._delays:
-            timer, _ = self._delays.pop()
-            timer.cancel()
 
 
 def _is_empty(parts: list[bytes]) -> bool:

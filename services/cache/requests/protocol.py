@@ -7,6 +7,7 @@ from cluster.pipeline import OK, PARTIAL, REJECTED, ClientRequest, Operation, Ou
 from cluster.pipeline.core import UNKNOWN
 from net.bearer import INTERNAL_CLIENT
 from services.cache.commands.table import Argv, Command, iter_all_commands, lookup_command
+from services.cache.dispatch.modes import SessionModes
 from services.cache.requests.counts import RequestCounts
 from services.cache.requests.descriptions import (
     WATCH_CONFLICT_CODE,
@@ -17,7 +18,6 @@ from services.cache.requests.descriptions import (
     resources_of,
 )
 from services.cache.requests.writes import WriteSummary
-from services.cache.users.users import User
 
 PROTOCOL = "redis"
 _INTERNAL_CLIENT_NAME = INTERNAL_CLIENT.encode()
@@ -29,7 +29,7 @@ class ClientSession(Protocol):
     id: int
     name: bytes
     address: str
-    user: User | None
+    modes: SessionModes
     request: "RedisRequest | None"
 
     @property
@@ -63,7 +63,7 @@ class RedisRequest(ClientRequest):
 
     def identify_client(self, session: ClientSession) -> None:
         """Records the session's user and client name. The default user is anonymous unless it has a password."""
-        user = session.user
+        user = session.modes.user
         if user is None or (user is session.node.users.default and not user.needs_password):
             self.user = ""
         else:

@@ -15,10 +15,10 @@ from itertools import islice
 
 from cluster.pipeline import DENIED, FAILED, OK, RECEIVED, Outcome
 from services.cache.commands.table import Argv
-from services.cache.output import OutputBuffer
+from services.cache.dispatch.session import Session
 from services.cache.protocol.reader import are_strings
 from services.cache.requests.protocol import RedisRequest
-from services.cache.session import Session
+from services.cache.server.output import OutputBuffer
 
 HELD_REQUESTS_MAX = 4096
 """The number of requests awaiting replication at which a connection stops running commands. The limit on held reply
@@ -54,7 +54,7 @@ class RequestRecorder:
     def begin(self, argv: Argv) -> RedisRequest:
         """Returns the request of a command, and makes it the session's current one."""
         request = self._session.request = self._describe(argv)
-        queued = self._session.queued
+        queued = self._session.modes.queued
         if queued is None:
             self._transaction = None
             return request
@@ -91,7 +91,7 @@ class RequestRecorder:
         request = self._take_current()
         if request.operation.name in _IDENTIFYING_OPERATIONS:
             request.identify_client(session)
-        if session.queued is None:
+        if session.modes.queued is None:
             self._transaction = None
         elif request.outcome == OK and request.operation.name not in ("MULTI", "QUIT"):
             request.outcome = RECEIVED  # It is queued, and the entry of EXEC will have the result.

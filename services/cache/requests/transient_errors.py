@@ -9,9 +9,9 @@ from typing import Final
 from services.cache.commands.functions import declared_script_flags
 from services.cache.commands.table import Argv, Command
 from services.cache.commands.transactions import calls_of
-from services.cache.reply import OutOfMemory
+from services.cache.dispatch.session import Session
+from services.cache.protocol.reply import OutOfMemory
 from services.cache.scripts.flags import Flags, is_script_denied_on_oom
-from services.cache.session import Session
 
 MESSAGES: Final = {
     "LOADING": "LOADING Redis is loading the dataset in memory",
@@ -40,7 +40,7 @@ def codes_of_command(command: Command) -> list[str]:
     if command.name == "exec":
         return [code for code in MESSAGES if code != "NOSCRIPT"]
     script_flags: Flags = None
-    if is_script(command):
+    if command.is_script:
         script_flags = frozenset({"no-writes"} if "readonly" in command.flags else ())
     codes = set(_server_state_codes(command, script_flags))
     if command.name.startswith("evalsha"):
@@ -60,9 +60,9 @@ def codes_of_call(session: Session, command: Command, argv: Argv) -> set[str]:
     calls = calls_of(session, command, argv)
     codes: set[str] = set()
     for called, call_argv in calls:
-        flags = declared_script_flags(session, called, call_argv) if is_script(called) else None
+        flags = declared_script_flags(session, called, call_argv) if called.is_script else None
         codes.update(_server_state_codes(called, flags))
-    if command.name.startswith("evalsha") and session.queued is None:  # A queued script is looked up by EXEC.
+    if command.name.startswith("evalsha") and session.modes.queued is None:  # A queued script is looked up by EXEC.
         codes.add("NOSCRIPT")
     if session.cluster is None:
         return codes
@@ -79,11 +79,6 @@ def error_message(command: Command, code: str) -> str:
     """Returns the reply with which Redis rejects a command."""
     is_wrapped = command.name == "exec" and code not in _CLUSTER_CODES
     return f"EXECABORT Transaction discarded because of: {MESSAGES[code]}" if is_wrapped else MESSAGES[code]
-
-
-def is_script(command: Command) -> bool:
-    """Returns whether a command is a variant of EVAL or FCALL."""
-    return command.group == "scripting" and command.find_keys is not None
 
 
 def _server_state_codes(command: Command, script_flags: Flags) -> Iterator[str]:

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from services.cache.arguments import is_integer
 from services.cache.commands.table import Argv, Command
-from services.cache.reply import NULL_ARRAY_REPLY
+from services.cache.protocol.arguments import is_integer
+from services.cache.protocol.reply import NULL_ARRAY_REPLY
 
 _NOT_IDEMPOTENT_NAMES = (
     "append blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin decr decrby hincrby hincrbyfloat incr incrby"

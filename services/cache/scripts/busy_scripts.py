@@ -15,9 +15,9 @@ from weakref import WeakKeyDictionary
 from greenlet import getcurrent, greenlet
 
 from services.cache.commands.table import COMMANDS, Argv, BlockOnKeys, Command, Handler
-from services.cache.reply import CommandError, Reply
+from services.cache.dispatch.session import Session
+from services.cache.protocol.reply import CommandError, Reply
 from services.cache.scripts.interpreter import Interpreter
-from services.cache.session import Session
 
 PROCESSOR_S_MAX = 60.0
 """Maximum CPU seconds for a script, counted from its first yield to the event loop. It is then aborted."""
@@ -71,7 +71,7 @@ def may_run_long(run: Handler) -> Handler:
 
     @wraps(run)
     def wrapper(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
-        queued = session.queued
+        queued = session.modes.queued
         node = session.node
         memory = session.keyspace.memory
         if memory is not None and session.may_wait and node.is_primary:
@@ -178,10 +178,10 @@ class BusyScript:
 
     def _reject_while_busy(self, session: Session, command: Command, _: Argv) -> None:
         is_script_call = getcurrent() is self._worker
-        if "allow_busy" in command.flags or session.user is None or is_script_call:
+        if "allow_busy" in command.flags or session.modes.user is None or is_script_call:
             return
         session.keyspace.statistics.usages[command.name].rejected += 1
-        if command.name == "exec" and session.queued is not None:
+        if command.name == "exec" and session.modes.queued is not None:
             session.node.execute(session, COMMANDS[b"DISCARD"], [b"DISCARD"])
             raise CommandError(f"EXECABORT Transaction discarded because of: {self._busy_message}")
         raise CommandError(self._busy_message)

@@ -5,9 +5,17 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 from typing import Any
 
-from services.cache.arguments import format_float
+from services.cache.protocol.arguments import decode_word, format_float
+from services.cache.protocol.reply import (
+    CommandError,
+    EncodedReply,
+    NullArray,
+    PairsReply,
+    Reply,
+    SetReply,
+    VerbatimString,
+)
 from services.cache.protocol.writer import encode_reply
-from services.cache.reply import CommandError, EncodedReply, NullArray, PairsReply, Reply, SetReply, VerbatimString
 
 _SPACES = bytes.maketrans(b"\r\n", b"  ")
 
@@ -15,11 +23,6 @@ _SPACES = bytes.maketrans(b"\r\n", b"  ")
 def encode_message(text: str) -> bytes:
     """Encodes a script's message as UTF-8, restoring any invalid bytes that were kept as surrogate escapes."""
     return text.encode("utf-8", "surrogateescape")
-
-
-def decode_lossless_utf8(data: bytes) -> str:
-    """Decodes bytes as UTF-8 with `surrogateescape`, so that invalid bytes survive `encode_message`."""
-    return data.decode("utf-8", "surrogateescape")
 
 
 def to_command_argument(value: bytes | float) -> bytes:
@@ -125,7 +128,7 @@ def _read_scalar(tag: bytes, fields: Iterator[Any], protocol: int) -> Reply:
 def _decode_c_string(data: bytes) -> str:
     """Decodes the bytes before the first zero byte, where Redis ends a status or an error."""
     text, _, _ = data.partition(b"\0")
-    return decode_lossless_utf8(text)
+    return decode_word(text)
 
 
 def _build_map_reply(pairs: list[tuple[Reply, Reply]], protocol: int) -> Reply:

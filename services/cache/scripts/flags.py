@@ -2,7 +2,7 @@
 
 from typing import TypeAlias
 
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
 
 FLAGS = frozenset({"no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"})
 

@@ -16,16 +16,11 @@ from typing import Any
 from greenlet import getcurrent
 from lupa.lua51 import LuaError, LuaRuntime  # type: ignore[import-untyped]
 
-from services.cache.reply import CommandError, Reply
-from services.cache.reply_size import estimate_bytes
+from services.cache.protocol.arguments import decode_word
+from services.cache.protocol.reply import CommandError, Reply
+from services.cache.protocol.reply_size import estimate_bytes
 from services.cache.scripts import bit_and_struct
-from services.cache.scripts.conversion import (
-    decode_lossless_utf8,
-    encode_message,
-    reply_from_tokens,
-    to_command_argument,
-    to_lua,
-)
+from services.cache.scripts.conversion import encode_message, reply_from_tokens, to_command_argument, to_lua
 from services.cache.scripts.invocation import ABORTED, Invocation
 
 MEMORY_BYTES_MAX = 128 << 20
@@ -103,7 +98,7 @@ class Interpreter:
         self._require_memory(len(code))
         compiled = self._compile(code)
         if type(compiled) is bytes:
-            raise CommandError(f"ERR Error compiling script (new function): {decode_lossless_utf8(compiled)}")
+            raise CommandError(f"ERR Error compiling script (new function): {decode_word(compiled)}")
         return compiled
 
     def register_library(
@@ -119,7 +114,7 @@ class Interpreter:
         except LuaError as error:
             raise self._reset_after_error(error) from None
         if type(functions) is bytes:
-            raise CommandError(decode_lossless_utf8(functions))
+            raise CommandError(decode_word(functions))
         registered = []
         for function in functions.values():  # Each is a Lua array, whose indexes start at 1.
             name = function[1]
@@ -149,7 +144,7 @@ class Interpreter:
                 invocation.roll_back()
             message, _, _ = value.partition(b"\0")
             location, is_counted = details[:2]
-            failure = CommandError(decode_lossless_utf8(b"%b script: %b%b" % (message, invocation.name, location)))
+            failure = CommandError(decode_word(b"%b script: %b%b" % (message, invocation.name, location)))
             failure.is_counted = is_counted
             raise failure
         if value is None or type(value) is bytes or type(value) is int:

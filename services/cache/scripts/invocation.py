@@ -10,12 +10,13 @@ Reaching `maxmemory` never stops a running script. Only the memory state before 
 """
 
 from services.cache.commands.table import Argv, Command
+from services.cache.dispatch.modes import SessionModes
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.slots import slot_of
 from services.cache.protocol.reader import COMMAND_BYTES_MAX, TOO_LONG
-from services.cache.reply import CommandError, OutOfMemory, Reply
+from services.cache.protocol.reply import CommandError, OutOfMemory, Reply
 from services.cache.scripts.flags import Flags, is_script_denied_on_oom
 from services.cache.scripts.undo import UndoLog
-from services.cache.session import Session
 
 ABORTED = "ERR Script ended"
 """Prefix of the error of a script that the server has aborted."""
@@ -38,18 +39,19 @@ class Invocation:
         """The SHA1 of the script, or the name of the function."""
         self.abort_reason: bytes | None = None
         """The reason for aborting the script, if any. It takes effect at the next command or time check."""
-        self.session = session = Session(caller.node, caller.id, caller.address)
+        modes = SessionModes(caller.modes.user, caller.modes.tracking)
+        self.session = session = Session(caller.node, caller.id, caller.address, modes=modes)
         """The script's own session, so that SELECT and redis.setresp affect neither the client nor a later script."""
         session.database = caller.database
-        session.user = caller.user
         session.name = caller.name
-        session.tracking = caller.tracking
         session.cluster = caller.cluster
         session.may_wait = False
         self._caller = caller
         self._is_read_only = is_read_only or (flags is not None and "no-writes" in flags)
         self._denies_oom = is_out_of_memory and flags is None
         """Whether commands that may use more memory fail. The script's first write command ends this."""
+        self._full_disk_error = caller.node.full_disk_error
+        """The error for the same commands if the disks are full. The first write command also ends this."""
         self._slots: set[int] | None = None
         """The hash slots that the script has used, or None if it may use keys in several slots."""
         if caller.is_in_cluster_mode and flags is not None and "allow-cross-slot-keys" not in flags:
@@ -87,6 +89,7 @@ class Invocation:
                 return None
             if "write" in command.flags:
                 self._denies_oom = False
+                self._full_disk_error = ""
             self._undo = self._undo or UndoLog(session)
             self._undo.save_keys(command, argv)
         self._caller.commands += 1
@@ -110,6 +113,8 @@ class Invocation:
             raise CommandError("ERR Write commands are not allowed from read-only scripts.")
         if self._denies_oom and "denyoom" in flags:
             raise OutOfMemory
+        if self._full_disk_error and "denyoom" in flags:
+            raise CommandError(self._full_disk_error)
         if self._slots is not None:
             slots = self._slots.union(map(slot_of, command.keys_of(argv)))
             if len(slots) > 1:

@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass
 from typing import Any
 
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
 from services.cache.scripts.flags import FLAGS
 from services.cache.scripts.interpreter import Interpreter
 

@@ -8,7 +8,7 @@ from collections import OrderedDict
 from functools import cached_property
 from typing import Any
 
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
 from services.cache.scripts.flags import parse_shebang
 from services.cache.scripts.interpreter import Interpreter
 

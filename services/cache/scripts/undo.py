@@ -6,8 +6,8 @@ changes one is not rolled back: its writes remain, on all nodes alike.
 """
 
 from services.cache.commands.table import Argv, Command
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.database import DbKey, Effect
-from services.cache.session import Session
 from services.cache.values.value import CollectionValue, copy_of
 
 COPIED_ELEMENTS_MAX = 1000

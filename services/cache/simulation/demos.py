@@ -1,6 +1,6 @@
 """A demonstration of the cache's geospatial index, for `orrery demo`."""
 
-from services.cache.geohash import SearchArea, encode, to_base32
+from services.cache.algorithms.geohash import SearchArea, encode, to_base32
 
 PLACES = {
     "Louvre": (2.3376, 48.8606),

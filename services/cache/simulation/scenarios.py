@@ -77,11 +77,10 @@ MERGING_SAFEGUARDS: Mapping[str, Patch] = {
 """Patches that each disable one safeguard. `dots`: an offline write that is sent twice is merged once. `clocks`:
 timestamps order conflicts. `refusing`: nodes without a majority reject unmergeable commands.
 """
-SYNCED = {"cache.acknowledge": "two-synced"}
-"""Settings for scenarios in which any number of nodes may lose power."""
-DELEGATING = {"cache.lend_at": 1} | SYNCED
+DEFAULTS: Mapping[str, object] = {}
+DELEGATING = {"cache.lend_at": 1}
 """Settings under which the primary delegates shards."""
-MERGING = {"cache.isolated": "merge", "cache.isolated_after_ms": 1500} | SYNCED
+MERGING = {"cache.isolated": "merge", "cache.isolated_after_ms": 1500}
 """Settings for serving without a majority. The short delay produces more writes to merge."""
 
 
@@ -260,7 +259,7 @@ def _lower_size_limits() -> Iterator[None]:
 
 def _make_scenario(
     plan: Callable[[CacheCluster], Awaitable[None]],
-    settings: Mapping[str, object] = SYNCED,
+    settings: Mapping[str, object] = DEFAULTS,
     safeguards: Mapping[str, Patch] = SAFEGUARDS,
     options: SwarmOptions | None = None,
 ) -> ScenarioConfig:

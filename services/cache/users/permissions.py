@@ -2,10 +2,10 @@
 
 from typing import TypeAlias
 
+from services.cache.algorithms.glob import matcher
 from services.cache.commands.key_access_flags import channels_of, keys_with_access_flags
 from services.cache.commands.table import CATEGORIES, COMMANDS, SUBCOMMANDS, Argv, Command, iter_all_commands
-from services.cache.glob import matcher
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
 
 COMMAND, KEY, CHANNEL = range(3)
 MissingPermission: TypeAlias = tuple[int, int, bytes]

@@ -8,8 +8,8 @@ from functools import lru_cache
 
 from cluster.users.records import Grant
 from services.cache.commands.table import Argv
-from services.cache.fast_path import FastPathHandler
-from services.cache.session import Session
+from services.cache.dispatch.fast_path import FastPathHandler
+from services.cache.dispatch.session import Session
 
 
 def _single_range(prefixes: tuple[bytes, ...]) -> tuple[bytes, bytes]:

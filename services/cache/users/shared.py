@@ -11,9 +11,9 @@ from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.policy import Policy
 from cluster.users.tokens import INTERNAL, ROOT
 from services.cache.commands.table import SIMPLE_COMMANDS, Argv, BlockOnKeys
-from services.cache.fast_path import FAST_PATHS
-from services.cache.reply import CommandError, Reply
-from services.cache.session import NodeBase, Session
+from services.cache.dispatch.fast_path import FAST_PATHS
+from services.cache.dispatch.session import NodeBase, Session
+from services.cache.protocol.reply import CommandError, Reply
 from services.cache.users.grants import GrantSelector, denies_read
 from services.cache.users.prefix_checks import compile_key_check, restrict_fast_path
 from services.cache.users.users import DEFAULT, UNKNOWN_USER, User
@@ -133,8 +133,7 @@ class SharedUsers:
         return BlockOnKeys((), 0, reply=reply)
 
     def _admit(self, session: Session, principal: Principal, finish: Callable[[], Reply]) -> Reply:
-        session.user = self._user_of(principal)
-        session.refresh_fast_path()
+        session.modes.user = self._user_of(principal)
         return finish()
 
     def _user_of(self, principal: Principal) -> SharedUser:
@@ -165,7 +164,7 @@ class SharedUsers:
 
     def _apply_change(self) -> None:
         sessions = [session for node in self._nodes for session in node.sessions.values()]
-        connected = {session.user for session in sessions}
+        connected = {session.modes.user for session in sessions}
         revoked = set[User | None]()
         for key, user in list(self._users.items()):
             policy = self._policy_of(user.principal) if user in connected else None
@@ -178,10 +177,10 @@ class SharedUsers:
             if user in connected:
                 user.compile(_NOTHING if policy is None else policy)
         for session in sessions:
-            owner = session.user
+            owner = session.modes.user
             if owner is None:
                 continue
-            session.refresh_fast_path()
+            session.modes.refresh()
             is_revoked = owner in revoked or self.is_disabled(owner)
             if is_revoked or (owner.is_shared and _has_lost_access(session, owner)):
                 session.node.requests.deny(session, (), "connection closed after a revocation")
@@ -203,7 +202,7 @@ def _has_lost_access(session: Session, user: User) -> bool:
         active += [(command, name) for name in subscriptions.names.get(session, ())]
     if session in node.guard.monitors:
         active.append((b"monitor",))
-    if session.tracking is not None and session.tracking.is_broadcast:
+    if session.modes.tracking is not None and session.modes.tracking.is_broadcast:
         active.append((b"client", b"tracking", b"on", b"bcast"))
     if (waiting := node.waiting.get(session.id)) is not None:
         active.append(waiting.words)

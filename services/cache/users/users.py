@@ -9,7 +9,8 @@ from string import hexdigits
 from typing import Any, Final, Protocol
 
 from services.cache.commands.table import Argv, BlockOnKeys, Command, lookup_command
-from services.cache.reply import CommandError, Reply
+from services.cache.protocol.arguments import decode_word
+from services.cache.protocol.reply import CommandError, Reply
 from services.cache.users.permissions import COMMAND, KEY, AclSelector
 
 DEFAULT: Final = b"default"
@@ -120,13 +121,13 @@ class User:
 
     def denial_message(self, command: Command, kind: int, what: bytes = b"") -> str:
         """Returns the message for an ACL denial. `what` names the key or channel if it may be disclosed."""
-        name = _decode_name(self.name)
+        name = decode_word(self.name)
         resource = "key" if kind == KEY else "channel"
         if kind == COMMAND:
             return f"User {name} has no permissions to run the '{command.name}' command"
         if not what:
             return f"No permissions to access a {resource}"
-        return f"User {name} has no permissions to access the '{_decode_name(what)}' {resource}"
+        return f"User {name} has no permissions to access the '{decode_word(what)}' {resource}"
 
     def can_read_all_keys(self, argv: Argv) -> bool:
         """Returns whether a selector that allows the command also allows reading all keys."""
@@ -152,10 +153,6 @@ class User:
                 return None
             all_missing.append(missing)
         return max(all_missing)
-
-
-def _decode_name(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")
 
 
 def _hash_password(password: bytes) -> str:

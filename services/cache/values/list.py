@@ -61,7 +61,7 @@ class ListValue(CollectionValue, gc=False, eq=False):
     @classmethod
     def from_elements(cls, elements: Sequence[bytes]) -> Self:
         value = cls()
-        value.append(elements)
+        value.push(elements, is_first=False)
         return value
 
     @property
@@ -125,40 +125,36 @@ class ListValue(CollectionValue, gc=False, eq=False):
             content[end] = block
             content.counts[end] += added
 
-    def append(self, elements: Sequence[bytes]) -> None:
-        block, _ = self._head_or_tail_block(_TAIL)
+    def push(self, elements: Sequence[bytes], *, is_first: bool) -> int:
+        """Adds elements one at a time at the head or the tail, and returns the new length."""
+        end = _TAIL
+        if is_first:
+            end = _HEAD
+            elements = elements[::-1]
+        block, _ = self._head_or_tail_block(end)
         packed = _pack_elements(elements)
         if len(block) + len(packed) <= BLOCK_BYTES_MAX:
-            self._replace_head_or_tail_block(_TAIL, block + packed, len(elements))
+            self._replace_head_or_tail_block(end, packed + block if is_first else block + packed, len(elements))
         else:
-            self._replace(self._count, self._count, elements)
+            index = 0 if is_first else self._count
+            self._replace(index, index, elements)
+        return self._count
 
-    def prepend(self, elements: Sequence[bytes]) -> None:
-        """Prepends elements one at a time, so the last one becomes the head."""
-        elements = elements[::-1]
-        block, _ = self._head_or_tail_block(_HEAD)
-        packed = _pack_elements(elements)
-        if len(block) + len(packed) <= BLOCK_BYTES_MAX:
-            self._replace_head_or_tail_block(_HEAD, packed + block, len(elements))
-        else:
-            self._replace(0, 0, elements)
-
-    def pop_head(self, count: int) -> list[bytes]:
-        """Pops `count` elements from the head. `count` must not exceed the length."""
-        block, block_length = self._head_or_tail_block(_HEAD)
-        if count >= block_length and isinstance(self._content, _Blocks):
-            return self._replace(0, count, ())
-        remainder = block.split(b"\xff", count)[-1]
-        self._replace_head_or_tail_block(_HEAD, remainder, -count)
-        return _unpack_elements(block, count)
-
-    def pop_tail(self, count: int) -> list[bytes]:
-        """Pops `count` elements from the tail, last first. `count` must not exceed the length."""
+    def pop(self, count: int, *, is_first: bool) -> list[bytes]:
+        """Removes up to `count` elements one at a time from the head or the tail, and returns them."""
+        if count > self._count:
+            count = self._count
         if count == 0:
             return []
-        block, block_length = self._head_or_tail_block(_TAIL)
+        block, block_length = self._head_or_tail_block(_HEAD if is_first else _TAIL)
         if count >= block_length and isinstance(self._content, _Blocks):
+            if is_first:
+                return self._replace(0, count, ())
             return self._replace(self._count - count, self._count, ())[::-1]
+        if is_first:
+            remainder = block.split(b"\xff", count)[-1]
+            self._replace_head_or_tail_block(_HEAD, remainder, -count)
+            return _unpack_elements(block, count)
         # With the terminators moved in front of the elements, the first piece is as long as the remaining elements.
         shifted = b"\xff" + block[:-1]
         end = len(shifted.rsplit(b"\xff", count)[0])
@@ -170,8 +166,8 @@ class ListValue(CollectionValue, gc=False, eq=False):
         if begin >= end:
             begin = 0
             end = 0
-        self.pop_tail(self._count - end)
-        self.pop_head(begin)
+        self.pop(self._count - end, is_first=False)
+        self.pop(begin, is_first=True)
 
     # ---- anywhere
 
@@ -229,7 +225,7 @@ class ListValue(CollectionValue, gc=False, eq=False):
     def insert(self, index: int, element: bytes) -> None:
         """Inserts an element before `index`, which may equal the length."""
         if index == self._count:
-            self.append([element])
+            self.push([element], is_first=False)
         else:
             self._replace(index, index + 1, [element, self[index]])
 

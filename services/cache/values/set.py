@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Self
 
-from services.cache.arguments import is_integer
+from services.cache.protocol.arguments import is_integer
 from services.cache.settings import Settings
 from services.cache.values.value import OBJECT_BYTES, CollectionValue
 from structures.packed_dict import PackedDict
@@ -34,7 +34,3 @@ class SetValue(PackedDict, CollectionValue, gc=False, eq=False):
     def from_members(cls, members: Iterable[bytes]) -> Self:
         distinct = list(dict.fromkeys(members))
         return cls.from_columns(distinct, [b""] * len(distinct))
-
-    def add(self, member: bytes) -> bool:
-        """Adds a member and returns whether it is new."""
-        return self.put(member, b"", replace=False) is None

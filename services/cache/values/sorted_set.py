@@ -155,8 +155,8 @@ class SortedSet(CollectionValue, gc=False, eq=False):
 
     # ---- changing
 
-    def put(self, member: bytes, score: float) -> float | None:
-        """Sets a member's score and returns the previous score, if any."""
+    def put(self, member: bytes, score: float) -> tuple[bool, bool]:
+        """Sets a member's score. Returns whether the member is new, and whether the set has changed."""
         encoded_score = encode_score(score)
         if self._scores is not None:
             assert isinstance(self._entries, RankedKeys)
@@ -165,11 +165,11 @@ class SortedSet(CollectionValue, gc=False, eq=False):
                 if old_score is not None:
                     self._entries.remove(old_score + member)
                 self._entries.add(encoded_score + member)
-            return None if old_score is None else score_of(old_score)
+            return old_score is None, old_score != encoded_score
         old_score = self._find_packed_score(member)
         if old_score is not None:
             if old_score == encoded_score:
-                return score
+                return False, False
             self.remove(member)
         assert isinstance(self._entries, bytes)
         pieces = self._entries.split(b"\xff")  # The first and the last piece are empty.
@@ -178,7 +178,7 @@ class SortedSet(CollectionValue, gc=False, eq=False):
         entry_count = len(pieces) - 2
         if entry_count > ENTRIES_PACKED_MAX or len(self._entries) > PACKED_BYTES_MAX:
             self._convert_to_large_encoding(self.entries())
-        return None if old_score is None else score_of(old_score)
+        return old_score is None, True
 
     def update(self, members: Iterable[bytes], scores: Iterable[float]) -> None:
         """Sets the score of each member. Only the last score of a repeated member is stored."""

@@ -4,7 +4,7 @@ from typing import ClassVar, Self
 
 import msgspec
 
-from services.cache.arguments import is_integer
+from services.cache.protocol.arguments import is_integer
 from services.cache.settings import Settings
 
 EMBEDDED_BYTES_MAX = 44

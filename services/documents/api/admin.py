@@ -9,6 +9,7 @@ from typing import Any
 import grpc.aio
 import msgspec
 
+from cluster.aws.regions import plain_name
 from cluster.pb.orrery.documents.v1 import backups_pb2
 from cluster.pb.orrery.documents.v1 import documents_pb2 as pb
 from cluster.pb.orrery.documents.v1.backups_pb2_grpc import BackupsServicer
@@ -62,7 +63,7 @@ class AdminApi(DocumentsServicer):
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
         tables = dict(self._store.catalog.tables)
         principal = context.principal
-        names = [name for name in sorted(tables) if principal is None or principal.allows("read", name)]
+        names = [name for name in sorted(tables) if principal is None or principal.allows("read", plain_name(name))]
         return pb.ListTablesResponse(tables=[await self._describe(tables[name]) for name in names])
 
     async def ListItems(self, request: pb.ListItemsRequest, context: Any) -> pb.ListItemsResponse:

@@ -1,7 +1,6 @@
 """Compressed requests and responses, as DynamoDB negotiates them."""
 
 import asyncio
-import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -20,15 +19,13 @@ DECOMPRESSED_BYTES_MAX = 256 << 20
 """The maximum total size of the decompressed requests in progress."""
 ACCEPTED_CODINGS_MAX = 32
 _BROWSER_HEADERS = ("origin", "sec-fetch-site")
-_PLAIN_BODY = re.compile(rb"[ \t\r\n]*+\{")
-"""The start of a JSON object, which release 0.4 accepts with any Content-Encoding."""
 
 
 @asynccontextmanager
 async def decompressed(http: Request, budget: BodyBudget) -> AsyncIterator[Request]:
     """Yields the request with a plain body, which `budget` counts meanwhile. Raises AwsError and HttpError."""
     coding = http.headers.get("content-encoding", "").lower()
-    if coding in ("", "identity") or _PLAIN_BODY.match(http.body):
+    if coding in ("", "identity"):
         yield http
         return
     pieces = []

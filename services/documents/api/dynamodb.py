@@ -11,7 +11,7 @@ import msgspec
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope
-from cluster.aws.regions import signing_region
+from cluster.aws.regions import Regions, describe_other_regions, plain_name, qualify, signing_region, split_reference
 from cluster.pipeline import OK, Caller, ClientRequest, Pipeline, Result
 from cluster.pipeline.core import HEALTH
 from cluster.pipeline.http_api import HttpRequest
@@ -39,9 +39,9 @@ from services.documents.execution.streams import Iterator, StreamExecutor
 from services.documents.execution.tables import TableExecutor
 from services.documents.model import operations
 from services.documents.model.catalog import ChangePolicy, ChangeTable, CreateTable
-from services.documents.model.errors import RequestError, not_found
+from services.documents.model.errors import RequestError, invalid, not_found
 from services.documents.model.operations import BatchGet, GetItem, RangeRead, TransactGet, WriteItem, WriteItems
-from services.documents.model.tables import Table
+from services.documents.model.tables import Table, region_of
 from services.documents.requests.dispatch import TARGETS, Operation, parse_request
 from services.documents.requests.fields import table_name_of
 from services.documents.requests.statements import Statement, StatementBatch
@@ -91,30 +91,35 @@ def _named_tables(fields: _NamedTables) -> Iterable[str]:
     yield from (action.table_name for item in fields.transact_items for action in item.values())
 
 
+def _names_in_body(body: bytes) -> list[str]:
+    fields = msgspec.json.decode(body, type=_NamedTables)
+    return [plain_name(table_name_of(name)) for name in _named_tables(fields)]
+
+
 def required_grants(operation: Operation | RequestError) -> Iterable[tuple[str, str]]:
     """Yields the action and the table name of each grant that an operation needs."""
     match operation:
         case GetItem() | RangeRead():
-            yield "read", operation.table.name
+            yield "read", operation.table.plain_name
         case WriteItem():
             write = operation.write
             if write.kind != "check":
-                yield "write", operation.table.name
+                yield "write", operation.table.plain_name
             if write.kind == "check" or write.return_values != "NONE" or write.return_old_on_failure:
-                yield "read", operation.table.name
+                yield "read", operation.table.plain_name
         case BatchGet(gets=parts) | TransactGet(gets=parts) | WriteItems(writes=parts) | StatementBatch(parts):
             for part in parts:
                 yield from required_grants(part)
         case Statement():
             yield from required_grants(operation.operation)
         case CreateTable() | ChangePolicy() | TableRequest(action="DeleteTable"):
-            yield "admin", operation.table.name
+            yield "admin", operation.table.plain_name
         case ChangeTable():
-            yield "admin", operation.name
+            yield "admin", plain_name(operation.name)
         case StreamRequest(action="GetRecords"):
-            yield "read", Iterator.decode(operation.iterator).table_name
+            yield "read", plain_name(Iterator.decode(operation.iterator).table_name)
         case StreamRequest() if operation.table_name:
-            yield "read", operation.table_name
+            yield "read", plain_name(operation.table_name)
 
 
 def _parses_inline(target: str, body: bytes) -> bool:
@@ -134,38 +139,71 @@ def _may_describe(caller: Caller, name: str) -> bool:
     return any(caller.allows(action, name or None) for action in ("read", "write", "admin"))
 
 
+def _require_any_grant(request: ClientRequest, name: str) -> None:
+    if not _may_describe(request, name):
+        request.add_resource(name)
+        operation = request.operation
+        action = _ACTIONS.get(operation.name, "a grant")
+        raise request.deny(f"{operation.span_name} needs {action} on table {name!r}", "read", name or None)
+
+
 class _TableLookup:
     """Finds the tables that one request names, and remembers the definitions that it returned."""
 
-    __slots__ = ("_request", "_tables", "used")
+    __slots__ = ("_region", "_regions", "_request", "_tables", "used")
 
-    def __init__(self, tables: dict[str, Table], request: ClientRequest | None) -> None:
+    def __init__(self, tables: dict[str, Table], regions: Regions, region: str, request: ClientRequest | None) -> None:
         """Creates a lookup that checks the grants of `request`, unless that is None."""
         self._tables = tables
+        self._regions = regions
+        self._region = region
         self._request = request
         self.used: dict[str, Table | None] = {}
 
-    def find(self, name: str) -> Table | None:
+    def find(self, reference: str) -> Table | None:
+        """Returns a table. Raises RequestError if `reference` is the ARN of another region."""
+        region, _ = split_reference(reference)
+        if self._regions.rejects(self._region, region):
+            raise invalid(f"Invalid TableArn: it is in {region[:100]}, but the request is signed for {self._region}")
         request = self._request
-        if request is not None and request.principal is not None and not _may_describe(request, name):
-            request.add_resource(name)
-            operation = request.operation
-            action = _ACTIONS.get(operation.name, "a grant")
-            raise request.deny(f"{operation.span_name} needs {action} on table {name!r}", "read", name or None)
-        table = self.used[name] = self._tables.get(name)
+        if request is not None and request.principal is not None:
+            _require_any_grant(request, plain_name(reference))
+        table = self.used[reference] = self._get(self._tables, reference)
         return table
+
+    def _get(self, tables: dict[str, Table], reference: str) -> Table | None:
+        table = tables.get(reference)
+        if table is not None and table.region == self._region:
+            return table
+        return tables.get(self._regions.find(self._qualified(reference), partial(region_of, tables)))
+
+    def _qualified(self, reference: str) -> str:
+        region, name = split_reference(reference)
+        return qualify(region or self._region, name)
+
+    def is_current(self, tables: dict[str, Table]) -> bool:
+        """Returns whether `tables` has the definitions that this lookup has returned."""
+        return all(self._get(tables, reference) == table for reference, table in self.used.items())
+
+    def explain(self, error: RequestError) -> RequestError:
+        """Adds to the error for a missing table the other regions that have it."""
+        missing = [reference for reference, table in self.used.items() if table is None]
+        if not missing or not error.code.endswith("NotFoundException"):
+            return error
+        elsewhere = describe_other_regions(self._qualified(missing[0]), partial(region_of, self._tables), self._tables)
+        return RequestError(error.code, error.message + elsewhere)
 
     def parse(self, target: str, body: bytes) -> Operation | RequestError:
         """Returns the operation of a request, or the error that rejects it. Raises AccessDenied."""
         try:
             return parse_request(target, body, self.find)
         except RequestError as error:
-            return error
+            return self.explain(error)
 
     async def parse_in_thread(self, target: str, body: bytes) -> Operation | RequestError:
         """Returns the result of `parse`. The thread uses a copy of the catalog, and grants are checked afterwards."""
         self._tables = dict(self._tables)
-        unchecked = _TableLookup(self._tables, None)
+        unchecked = _TableLookup(self._tables, self._regions, self._region, None)
         parsed = await asyncio.get_running_loop().run_in_executor(None, unchecked.parse, target, body)
         for name in unchecked.used:
             self.find(name)
@@ -246,7 +284,7 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         if target and is_small and not is_observed:
             try:
                 self._authenticate_inline(request)
-                lookup = _TableLookup(self._store.catalog.tables, request)
+                lookup = _TableLookup(self._store.catalog.tables, self._store.regions, signing_region(http), request)
                 parsed = lookup.parse(target, http.body)
                 response = self._try_read(request, parsed) if type(parsed) is GetItem else None
                 if response is not None:
@@ -260,7 +298,7 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
     def _try_read(self, request: DynamoDbRequest, get: GetItem) -> Response | None:
         """Returns the response unless the read has to wait. It bypasses the interceptors, and counts the request."""
         if request.principal is not None:
-            request.require("read", get.table.name)
+            request.require("read", get.table.plain_name)
         if (document := self.items.try_read(get)) is None:
             return None
         body = msgspec.json.encode(document)
@@ -293,8 +331,7 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
             # The error stands unless it may result from a stale definition of a table.
             if lookup.used:
                 await store.refresh_catalog()
-            were_tables_current = all(store.catalog.tables.get(name) == table for name, table in lookup.used.items())
-            if were_tables_current:
+            if lookup.is_current(store.catalog.tables):
                 raise parsed
         elif isinstance(parsed, _CATALOG_OPERATIONS):
             await store.refresh_catalog()
@@ -328,9 +365,7 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         body = request.http.body
         if self._pipeline.is_active and request.operation is not self.unknown and len(body) <= INLINE_PARSE_BYTES_MAX:
             # Parsing stops at the first error or denial, and may not have reached all tables.
-            request.find_resources(
-                lambda: map(table_name_of, _named_tables(msgspec.json.decode(body, type=_NamedTables)))
-            )
+            request.find_resources(partial(_names_in_body, body))
         if isinstance(error, RequestError | ReplicaError | HttpError):
             return dynamodb_error(error)
         aws_error = super().convert_error(request, error)
@@ -339,7 +374,9 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
     def _create_lookup(self, request: DynamoDbRequest) -> _TableLookup:
         tables = self._store.catalog.tables
         is_deletion = self.route(request).endswith(".DeleteTable")
-        return _TableLookup(self._deleting.extend(tables) if is_deletion else tables, request)
+        if is_deletion:
+            tables = self._deleting.extend(tables)
+        return _TableLookup(tables, self._store.regions, signing_region(request.http), request)
 
     async def _parse_with_current_catalog(self, request: DynamoDbRequest) -> Operation:
         request.has_current_catalog = True
@@ -393,7 +430,7 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
                 self._deleting.add(operation.table, response, request.fault)
         return response
 
-    async def _execute(self, caller: Caller, operation: Operation, items: ItemExecutor) -> operations.Response:
+    async def _execute(self, caller: DynamoDbRequest, operation: Operation, items: ItemExecutor) -> operations.Response:
         match operation:
             case GetItem():
                 observation = await items.read(operation.key, consistent=operation.consistent)
@@ -414,7 +451,8 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
                 return operation.response(await self._try_all(operation, caller, items))
         return await self._execute_on_catalog(operation, caller)
 
-    async def _execute_on_catalog(self, operation: Operation, caller: Caller) -> operations.Response:
+    async def _execute_on_catalog(self, operation: Operation, caller: DynamoDbRequest) -> operations.Response:
+        region = signing_region(caller.http)
         match operation:
             case ChangeTable():
                 return await self._tables.change(operation)
@@ -423,12 +461,14 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
             case TableRequest():
                 return await self._tables.execute(operation)
             case ListTables():
-                return operation.response([name for name in self._store.catalog.tables if _may_describe(caller, name)])
+                tables = self._store.catalog.tables.values()
+                names = {table.plain_name for table in tables if self._store.regions.lists(region, table.region)}
+                return operation.response([name for name in sorted(names) if _may_describe(caller, name)])
         assert isinstance(operation, StreamRequest)
-        return await self._streams.execute(operation, lambda name: caller.allows("read", name))
+        return await self._streams.execute(operation, region, lambda name: caller.allows("read", name))
 
     async def _try_all(
-        self, batch: StatementBatch, caller: Caller, items: ItemExecutor
+        self, batch: StatementBatch, caller: DynamoDbRequest, items: ItemExecutor
     ) -> list[operations.Response | RequestError]:
         """Executes a batch. Projections decode whole items, so each gets its own turn of the event loop.
 
@@ -451,7 +491,7 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         return results
 
     async def _try(
-        self, operation: Operation | RequestError, caller: Caller, items: ItemExecutor
+        self, operation: Operation | RequestError, caller: DynamoDbRequest, items: ItemExecutor
     ) -> operations.Response | RequestError:
         """Executes one statement of a batch. It does not raise, because a retry would repeat the other statements."""
         if isinstance(operation, RequestError):
@@ -474,8 +514,8 @@ def _authorize(request: ClientRequest, operation: Operation) -> None:
 
 def _describe_request(request: ClientRequest, parsed: Operation | RequestError, tables: Iterable[str]) -> None:
     """Records the tables of a request, and whether its PartiQL statements write."""
-    for name in tables:
-        request.add_resource(name)
+    for reference in tables:
+        request.add_resource(plain_name(reference))
     with suppress(RequestError):  # The executor rejects an invalid shard iterator.
         for _, name in required_grants(parsed):
             request.add_resource(name)

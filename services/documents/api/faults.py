@@ -5,6 +5,7 @@ botocore. Throttling errors have no `ThrottlingReasons`, and do not depend on th
 """
 
 from collections.abc import Awaitable, Callable, Sequence
+from typing import ClassVar
 
 from msgspec.structs import replace
 
@@ -14,6 +15,7 @@ from cluster.pipeline.faults.fault import Fault
 from cluster.pipeline.faults.http import HttpFaultSupport
 from cluster.pipeline.faults.rule import DELAY, DROP_REQUEST, ERROR, ERROR_AFTER, PARTIAL, STALE, FaultKind
 from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.log_entry import Role
 from cluster.replica.interface import ReplicaError
 from services.documents.api.request import DynamoDbRequest
 from services.documents.execution.items import ItemExecutor
@@ -73,6 +75,7 @@ _REDUNDANT_WITHOUT_EFFECT = (DROP_REQUEST, ERROR_AFTER, DELAY)
 class DynamoDbFaults(HttpFaultSupport):
     """The faults of DynamoDB and DynamoDB Streams."""
 
+    roles: ClassVar = {"UpdateItem": Role.CLAIM}
     operations_without_resources = frozenset({"DescribeEndpoints", "DescribeLimits", "ListTables"})
 
     def __init__(self, history: WriteHistory) -> None:

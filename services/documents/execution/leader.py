@@ -7,6 +7,7 @@ from contextlib import suppress
 from cluster.jobs import job_item, spawn_job
 from cluster.replica.batching import first_batch
 from cluster.replica.interface import ReplicaError
+from cluster.replica.record_format import decode_record
 from cluster.replica.shards import Shard
 from runtime.tasks import TaskScope
 from services.documents.config import DocumentsSection
@@ -22,7 +23,7 @@ from services.documents.model.writes import Write
 from services.documents.state import records
 from services.documents.state.catalog import DeleteStreams
 from services.documents.state.maintenance import DeleteDecisions, DeleteReceipts, ForgetDroppedTables, TrimStream
-from services.documents.state.records import Change, Decision, Receipt, Transaction, decode_record
+from services.documents.state.records import Change, Decision, Receipt, Transaction
 from services.documents.state.shard import ItemShard
 from services.documents.state.writes import is_success
 

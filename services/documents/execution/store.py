@@ -2,9 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeVar, cast
 
+from cluster.aws.regions import Regions
 from cluster.replica.commands import Command, Query
 from cluster.replica.interface import NoLeader, ReplicaError
 from cluster.replica.range_shards import RangeShards
@@ -66,9 +67,8 @@ class Store:
     random: Randomness
     metrics: DocumentMetrics
     disk_full_reason: Callable[[], str]
-    is_supported: Callable[[str], Awaitable[bool]]
-    """Returns whether all members support a feature."""
     deletion_reject_reason: Callable[[], str] = lambda: ""
+    regions: Regions = field(default_factory=Regions)
 
     @property
     def catalog(self) -> Catalog:

@@ -6,23 +6,27 @@ splits. It ends with the shard's Raft group, which distinguishes it from the num
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable
+from functools import partial
 from typing import Annotated
 
 import msgspec
 from msgspec import Meta, Struct
 
+from cluster.aws.regions import describe_other_regions, qualify, split_reference
 from cluster.replica import Query
 from cluster.replica.commands import ResultT
+from cluster.replica.record_format import decode_record
 from services.documents.execution.store import Store
 from services.documents.execution.stream_shards import StreamShard, stream_shards
 from services.documents.model.descriptions import describe_change, describe_key_schema, table_arn
 from services.documents.model.errors import RequestError, invalid, not_found
 from services.documents.model.keys import prefix_end
 from services.documents.model.operations import PAGE_BYTES_MAX, Response
+from services.documents.model.tables import region_of
 from services.documents.requests.streams import StreamRequest
 from services.documents.state import records
 from services.documents.state.catalog import Stream
-from services.documents.state.records import Change, decode_record, first_position, position_key
+from services.documents.state.records import Change, first_position, position_key
 from services.documents.state.shard import ItemShard
 
 ITERATOR_LIFETIME_MS = 15 * 60 * 1000
@@ -133,9 +137,9 @@ class StreamExecutor:
     def __init__(self, store: Store) -> None:
         self._store = store
 
-    async def execute(self, request: StreamRequest, may_read: Callable[[str], bool]) -> Response:
+    async def execute(self, request: StreamRequest, region: str, may_read: Callable[[str], bool]) -> Response:
         if request.action == "ListStreams":
-            return self._list(request, may_read)
+            return self._list(request, region, may_read)
         if request.action == "GetRecords":
             return await self._get_records(Iterator.decode(request.iterator), request.limit)
         stream = self._find(request.table_name, request.label)
@@ -147,25 +151,41 @@ class StreamExecutor:
             raise not_found("Shard does not exist")
         position = await self._start_position(stream, shard, request)
         now_ms = self._store.now_ms()
-        iterator = Iterator(request.table_name, request.label, shard.group, shard.start_index, position, now_ms)
+        iterator = Iterator(stream.table.name, request.label, shard.group, shard.start_index, position, now_ms)
         return {"ShardIterator": iterator.encode()}
 
-    def _find(self, table_name: str, label: str) -> Stream:
-        if (stream := self._store.catalog.streams.get(f"{table_name}/stream/{label}")) is None:
-            raise not_found("Stream not found")
+    def _find(self, reference: str, label: str) -> Stream:
+        streams = self._store.catalog.streams
+
+        def stream_region(table_name: str) -> str | None:
+            stream = streams.get(f"{table_name}/stream/{label}")
+            return None if stream is None else stream.table.region
+
+        name = self._store.regions.find(reference, stream_region)
+        if (stream := streams.get(f"{name}/stream/{label}")) is None:
+            elsewhere = describe_other_regions(reference, stream_region, self._store.catalog.tables)
+            raise not_found(f"Stream not found{elsewhere}")
         return stream
 
-    def _list(self, request: StreamRequest, may_read: Callable[[str], bool]) -> Response:
-        if request.table_name and request.table_name not in self._store.catalog.tables:
-            raise not_found(f"Table: {request.table_name} not found")
-        tables = {
-            _stream_arn(stream): stream.table
-            for stream in self._store.catalog.streams.values()
-            if request.table_name in ("", stream.table.name) and may_read(stream.table.name)
-        }
+    def _list(self, request: StreamRequest, region: str, may_read: Callable[[str], bool]) -> Response:
+        catalog = self._store.catalog
+        regions = self._store.regions
+        named_region, name = split_reference(request.table_name)
+        region = named_region or region
+        reference = qualify(region, name)
+        table_region = partial(region_of, catalog.tables)
+        if name and regions.find(reference, table_region) not in catalog.tables:
+            elsewhere = describe_other_regions(reference, table_region, catalog.tables)
+            raise not_found(f"Table: {name} not found{elsewhere}")
+        tables = {}
+        for stream in catalog.streams.values():
+            table = stream.table
+            is_selected = name in ("", table.plain_name) and regions.lists(region, table.region)
+            if is_selected and may_read(table.plain_name):
+                tables[_stream_arn(stream)] = table
         remaining = sorted(arn for arn in tables if arn > request.after)
         page = [
-            {"StreamArn": arn, "TableName": tables[arn].name, "StreamLabel": tables[arn].stream_label}
+            {"StreamArn": arn, "TableName": tables[arn].plain_name, "StreamLabel": tables[arn].stream_label}
             for arn in remaining[: request.limit]
         ]
         response: Response = {"Streams": page}
@@ -207,7 +227,7 @@ class StreamExecutor:
             "StreamStatus": "DISABLED" if stream.closed_ms else "ENABLED",
             "StreamViewType": stream.table.stream_view,
             "CreationRequestDateTime": stream.created_ms / 1000,
-            "TableName": stream.table.name,
+            "TableName": stream.table.plain_name,
             "KeySchema": describe_key_schema(stream.table),
             "Shards": page,
         }

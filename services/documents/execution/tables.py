@@ -3,36 +3,29 @@
 import asyncio
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import TypeVar
 
 from msgspec.structs import replace
 
+from cluster.aws.regions import UPGRADE_REQUIRED, qualify
 from cluster.jobs import job_item
 from cluster.replica.commands import Command, CommandRefused
 from cluster.replica.interface import ReplicaError
+from cluster.spec import AWS_REGION
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
 from services.documents.execution.store import RETRY_INTERVAL_S, Store, Unavailable, gather_all, routing_key
 from services.documents.execution.stream_shards import last_splits
-from services.documents.model.catalog import (
-    ChangePolicy,
-    ChangeTable,
-    CreateTable,
-    new_table,
-    policy_revision,
-    without_settings,
-)
+from services.documents.model.catalog import ChangePolicy, ChangeTable, CreateTable, new_table, policy_revision
 from services.documents.model.descriptions import describe_backups, describe_table, describe_ttl
 from services.documents.model.errors import RequestError, invalid, not_found
 from services.documents.model.keys import SERIAL_BYTES, prefix_end
 from services.documents.model.operations import Response
-from services.documents.model.tables import Index, Table
+from services.documents.model.tables import Index, Table, region_of
 from services.documents.requests.tables import TableRequest
 from services.documents.state.catalog import (
     PAUSED,
-    STORED_SETTINGS,
-    STREAM_ORIGINS,
-    UNIQUE_SEQUENCE_NUMBERS,
     AddTable,
     AlterTable,
     Catalog,
@@ -106,32 +99,39 @@ class TableExecutor:
         return describe_table(table, await self.sizes(table))
 
     async def create(self, operation: CreateTable, region: str) -> Response:
-        """Creates a table. While an older member runs, it has the default region, and no settings or policy."""
-        self._store.require_space()
+        """Creates a table under the stored name for its region, and tries again if another region takes that first."""
+        store = self._store
+        store.require_space()
+        reference = qualify(region, operation.table.name)
+        name = await self._place(reference)
+        while True:
+            if name != operation.table.name and not await store.regions.are_supported():
+                raise invalid(f"Table {operation.table.name}: {UPGRADE_REQUIRED}")
+            placed = replace(operation, table=replace(operation.table, name=name))
+            try:
+                return await self._add(placed, region or AWS_REGION)
+            except RequestError as error:
+                if error.code != "ResourceInUseException":
+                    raise
+                taken = name
+                name = await self._place(reference)
+                if name == taken:
+                    raise
+
+    async def _place(self, reference: str) -> str:
+        await self._store.refresh_catalog()
+        return self._store.regions.place(reference, partial(region_of, self._store.catalog.tables))
+
+    async def _add(self, operation: CreateTable, region: str) -> Response:
         now_ms = self._store.now_ms()
         table = new_table(operation, self._store.new_id(), now_ms, _stream_label(now_ms))
-        with_settings = replace(table, region=region)
-        table = without_settings(table)
-        policy = ""
-        needs_stored_settings = with_settings != table or operation.policy
-        if needs_stored_settings and await self._store.is_supported(STORED_SETTINGS):
-            table = with_settings
-            policy = operation.policy
+        table = replace(table, region=region)
         splits: dict[int, int] = {}
-        has_unique_numbers = False
         if table.stream_view:
             # The catalog replaces the end of the ID with a serial number.
-            splits = await self._earlier_splits(table.id[:-SERIAL_BYTES])
-            has_unique_numbers = await self._store.is_supported(UNIQUE_SEQUENCE_NUMBERS)
-        table = await self._propose(AddTable(table, now_ms, splits, policy, has_unique_numbers))
+            splits = await last_splits(self._store, table.id[:-SERIAL_BYTES])
+        table = await self._propose(AddTable(table, now_ms, splits, operation.policy, has_unique_numbers=True))
         return {"TableDescription": await self._describe(table)}
-
-    async def _earlier_splits(self, prefix: bytes) -> dict[int, int]:
-        splits = await last_splits(self._store, prefix)
-        if not splits:
-            return {}
-        is_supported = await self._store.is_supported(STREAM_ORIGINS)
-        return splits if is_supported else {}
 
     async def change(self, operation: ChangeTable) -> Response:
         store = self._store
@@ -140,23 +140,19 @@ class TableExecutor:
         if (table := store.catalog.tables.get(operation.name)) is None:
             raise not_found()
         splits: dict[int, int] = {}
-        has_unique_numbers = False
         if operation.stream_enabled:
-            splits = await self._earlier_splits(table.id)
-            has_unique_numbers = await store.is_supported(UNIQUE_SEQUENCE_NUMBERS)
-        if operation.has_settings:
-            await self._require_stored_settings()
+            splits = await last_splits(self._store, table.id)
         now_ms = store.now_ms()
         is_on_demand = table.throughput is None
         other_mode = "PROVISIONED" if is_on_demand else "PAY_PER_REQUEST"
-        if operation.billing_mode == other_mode and await store.is_supported(STORED_SETTINGS):
+        if operation.billing_mode == other_mode:
             since_ms = now_ms
             if is_on_demand:
                 since_ms = table.settings.on_demand_since_ms or table.created_ms
             settings = replace(operation.settings, on_demand_since_ms=since_ms)
             operation = replace(operation, settings=settings)
         command = AlterTable(
-            table.id, operation, store.new_id(), _stream_label(now_ms), now_ms, splits, has_unique_numbers
+            table.id, operation, store.new_id(), _stream_label(now_ms), now_ms, splits, has_unique_numbers=True
         )
         table = await self._propose(command)
         # A member with a stale catalog must not accept a later write that bypasses a new stream or index.
@@ -174,16 +170,11 @@ class TableExecutor:
         return {}
 
     async def change_policy(self, operation: ChangePolicy) -> Response:
-        await self._require_stored_settings()
         table = operation.table
         policy = operation.policy
         old_policy = await self._propose(SetPolicy(table.name, table.id, policy, operation.expected_revision))
         reported = policy or old_policy  # A deletion reports the revision that it has deleted.
         return {"RevisionId": policy_revision(reported)} if reported else {}
-
-    async def _require_stored_settings(self) -> None:
-        if not await self._store.is_supported(STORED_SETTINGS):
-            raise invalid("This setting can be changed once all nodes of the service have been upgraded")
 
     async def execute(self, request: TableRequest) -> Response:
         table = request.table
@@ -200,7 +191,7 @@ class TableExecutor:
                 return {"Tags": [{"Key": key, "Value": value} for key, value in table.tags.items()]}
             case "GetResourcePolicy":
                 if not (policy := self._store.catalog.policies.get(table.name)):
-                    raise RequestError("PolicyNotFoundException", f"Table {table.name} has no resource policy")
+                    raise RequestError("PolicyNotFoundException", f"Table {table.plain_name} has no resource policy")
                 return {"Policy": policy, "RevisionId": policy_revision(policy)}
             case "DescribeContinuousBackups":
                 return {"ContinuousBackupsDescription": describe_backups(table)}

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from hashlib import blake2b
 
+from cluster.aws.regions import split_reference
 from cluster.replica.interface import ReplicaError
 from runtime.failpoints import failpoint, register
 from runtime.tasks import TaskScope
@@ -60,7 +61,8 @@ class Coordinator:
         """Commits a transaction, and returns its images; none for a repeated request. Raises RequestError."""
         store = self._store
         # A token belongs to its user, who could otherwise block the transactions of other users.
-        name = store.new_id() if operation.token is None else f"{user}\0{operation.token}".encode()
+        owner = user + _qualifying_region(operation)
+        name = store.new_id() if operation.token is None else f"{owner}\0{operation.token}".encode()
         home = blake2b(name, digest_size=ROUTING_BYTES).digest()
         keys = [action.write.key for action in operation.writes]
         writes = [
@@ -235,3 +237,9 @@ def _keys_by_holder(locks: Mapping[bytes, Transaction]) -> dict[Transaction, lis
     for key, transaction in locks.items():
         keys.setdefault(transaction, []).append(key)
     return keys
+
+
+def _qualifying_region(operation: WriteItems) -> str:
+    """Returns a suffix that keeps a token apart from its use on another region's tables of the same names."""
+    regions = {split_reference(action.table.name)[0] for action in operation.writes}
+    return "".join(f"\0{region}" for region in sorted(regions) if region)

@@ -53,11 +53,6 @@ class ChangeTable(Struct, frozen=True, omit_defaults=True):
     settings: StoredSettings = NO_SETTINGS
     index_settings: dict[str, StoredSettings] = {}
 
-    @property
-    def has_settings(self) -> bool:
-        created = self.create_index.settings if self.create_index else NO_SETTINGS
-        return any(settings != NO_SETTINGS for settings in (self.settings, created, *self.index_settings.values()))
-
 
 def policy_revision(policy: str) -> str:
     """Returns the revision ID of a resource policy. An empty policy has the ID that means "no policy" in requests."""
@@ -81,12 +76,6 @@ def new_table(request: CreateTable, seed: bytes, now_ms: int, stream_label: str)
     )
     label = stream_label if table.stream_view else None
     return replace(table, id=_identifier(seed, ""), indexes=indexes, created_ms=now_ms, stream_label=label)
-
-
-def without_settings(table: Table) -> Table:
-    """Returns a table without the settings that release 0.4 does not store."""
-    indexes = tuple(replace(index, settings=NO_SETTINGS) for index in table.indexes)
-    return replace(table, indexes=indexes, settings=NO_SETTINGS)
 
 
 def defined_attributes(table: Table) -> tuple[KeyAttribute, ...]:
@@ -188,7 +177,7 @@ def change_table(table: Table, change: ChangeTable, seed: bytes, stream_label: s
             has_stream = table.stream_view is not None
             if change.stream_enabled == has_stream:
                 state = "already has an enabled stream" if change.stream_enabled else "has no stream to disable"
-                raise invalid(f"Table {state}: TableName: {table.name}")
+                raise invalid(f"Table {state}: TableName: {table.plain_name}")
             label = stream_label if change.stream_enabled else table.stream_label
             table = replace(table, stream_view=change.stream_view, stream_label=label)
         if change.deletion_protection is not None:

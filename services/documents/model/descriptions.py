@@ -16,7 +16,7 @@ ON_DEMAND_WARM_UNITS = (12_000, 4_000)
 
 def table_arn(table: Table) -> str:
     """Returns the table's ARN. A stream's ARN appends `/stream/` and its label."""
-    return f"arn:aws:dynamodb:{table.region}:{ACCOUNT_ID}:table/{table.name}"
+    return f"arn:aws:dynamodb:{table.region}:{ACCOUNT_ID}:table/{table.plain_name}"
 
 
 def describe_key_schema(schema: Table | Index) -> list[Description]:
@@ -81,7 +81,7 @@ def describe_table(table: Table, sizes: Mapping[str | None, tuple[int, int]]) ->
     digits = table.id.hex() * 2
     settings = table.settings
     description: Description = {
-        "TableName": table.name,
+        "TableName": table.plain_name,
         "TableArn": arn,
         "TableId": "-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:])),
         "TableStatus": table.status,

@@ -56,7 +56,7 @@ class GetItem(Struct, frozen=True):
 
     @property
     def requested_name(self) -> str:
-        return self.arn or self.table.name
+        return self.arn or self.table.plain_name
 
     def select(self, stored: bytes | None) -> bytes | None:
         """Returns the stored form of the attributes that the read asks for."""
@@ -89,7 +89,7 @@ class WriteItem(Struct, frozen=True):
 
     @property
     def requested_name(self) -> str:
-        return self.arn or self.table.name
+        return self.arn or self.table.plain_name
 
     def usage(self, old: bytes | None, new: bytes | None) -> TableUsage:
         return TableUsage(self.requested_name, self.table, write_usage(self.table, old, new))
@@ -295,6 +295,6 @@ class Page:
             response["LastEvaluatedKey"] = key_of(read.table, decode_item(self._last), read.index)
         if read.capacity != "NONE":
             name = None if read.index is None else read.index.name
-            usage = TableUsage(read.arn or read.table.name, read.table, {name: self._units()})
+            usage = TableUsage(read.arn or read.table.plain_name, read.table, {name: self._units()})
             response["ConsumedCapacity"] = consumed_capacity(read.capacity, [usage])[0]
         return response

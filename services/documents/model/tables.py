@@ -7,9 +7,12 @@ global index entry  index ID, hash, index partition keys, index sort keys, parti
 Each local index has its own `keyspace`, so that a scan of it reads one key range.
 """
 
+from collections.abc import Mapping
+
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from cluster.aws.regions import plain_name
 from cluster.spec import AWS_REGION
 from services.documents.model.errors import invalid, invalid_parameter
 from services.documents.model.items import Image, encode_item
@@ -75,6 +78,7 @@ class Table(Struct, frozen=True, omit_defaults=True):
     """A table definition. `throughput` holds the read and write units, or None for on-demand billing."""
 
     name: str
+    """The stored name, which may include the region. See `cluster.aws.regions`."""
     id: bytes
     partition: tuple[KeyAttribute, ...]
     sort: tuple[KeyAttribute, ...]
@@ -94,8 +98,19 @@ class Table(Struct, frozen=True, omit_defaults=True):
     """The region in which the table was created."""
     settings: StoredSettings = NO_SETTINGS
 
+    @property
+    def plain_name(self) -> str:
+        """The name that DynamoDB's clients and grants use."""
+        return plain_name(self.name)
+
     def index(self, name: str) -> Index | None:
         return next((index for index in self.indexes if index.name == name), None)
+
+
+def region_of(tables: Mapping[str, Table], name: str) -> str | None:
+    """Returns the region of the table with a stored name, or None."""
+    table = tables.get(name)
+    return None if table is None else table.region
 
 
 def key_attributes(table: Table, index: Index | None = None) -> tuple[KeyAttribute, ...]:

@@ -4,7 +4,7 @@ from plugin.page_calls import Call
 from services.documents.operations.browsing import items, queries, tables
 
 CALLS = {
-    "tables": Call(tables.list_tables, tables.ListTables),
+    "tables": Call(tables.list_tables, tables.ListTables, for_readers=True),
     "describe": Call(tables.describe_table, tables.OfTable, needs_key=True),
     "list": Call(queries.list_items, queries.ListItems, needs_key=True),
     "get": Call(items.get_item, items.OfItem, needs_key=True),

@@ -1,12 +1,8 @@
 """The panels of the document store's dashboard."""
 
-from plugin.panels import Panel, RequestMetricSpec
+from plugin.panels import Panel, protocol_requests
 
-REQUESTS = RequestMetricSpec(
-    "orrery_documents_request_duration_seconds",
-    "operation",
-    'orrery_documents_request_errors_total{SELECTED, code=~"InternalServerError|ServiceUnavailable"}',
-)
+REQUESTS = protocol_requests("dynamodb")
 PANELS = (
     Panel(
         "Transaction attempts per second",

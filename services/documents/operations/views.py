@@ -1,4 +1,4 @@
-"""The console's views of tables, items and shards."""
+"""The console's views of items and shards."""
 
 import json
 import time
@@ -7,20 +7,22 @@ from urllib.parse import urlencode
 
 from net.http import HttpError
 from plugin.service_api import ServiceApiClient
-from plugin.views import PAGE, ApiTable, ApiView, Row, RowDetails, RowPage, View, ViewQuery
+from plugin.views import PAGE, ApiView, Row, RowDetails, RowPage, View, ViewQuery
 from services.documents.operations.browsing.notation import format_value, summarize
 
 SEARCH_S_MAX = 10.0
 FILTERED_PAGE_ITEMS = 1000
 """The number of items that one request examines if there is a condition."""
-NO_TABLES = "There are no tables. `aws dynamodb create-table` creates one."
 
 
 class ItemsView(View):
-    """Lists tables and indexes as folders, and the items in one of them that match a PartiQL condition."""
+    """Lists tables and indexes as folders, and the items in one of them that match a PartiQL condition.
+
+    The page of items needs the secret key. This view serves the visitors and consoles that lack it.
+    """
 
     title = "Items"
-    none = NO_TABLES
+    none = "There are no tables. `aws dynamodb create-table` creates one."
     heads = ("Key", "Attributes")
     has_details = True
     filter_label = "Filter"
@@ -70,32 +72,7 @@ async def _find_items(api: ServiceApiClient, query: dict[str, object]) -> Any:
         query = query | {"page_token": page["next_page_token"]}
 
 
-_SIZES = {"Items": lambda each: int(each["item_count"]), "Bytes": lambda each: int(each["size_bytes"])}
 VIEWS = (
-    ApiView(
-        "Tables",
-        "/v1/documents/tables",
-        "tables",
-        {
-            "Table": "name",
-            "Status": "status",
-            "Key": lambda table: ", ".join(table["key_attributes"]),
-            **_SIZES,
-            "Stream": "stream_view",
-            "TTL attribute": "ttl_attribute",
-        },
-        none=NO_TABLES,
-        details=ApiTable(
-            "",
-            "indexes",
-            {
-                "Index": "name",
-                "Type": lambda index: "local" if index["is_local"] else "global",
-                "Status": "status",
-                **_SIZES,
-            },
-        ),
-    ),
     ItemsView(),
     ApiView(
         "Shards",
@@ -106,7 +83,7 @@ VIEWS = (
             "From": lambda shard: shard["low"] or "start",
             "To": lambda shard: shard["high"] or "end",
             "Leader": lambda shard: shard["leader"] or "none",
-            "Bytes": _SIZES["Bytes"],
+            "Bytes": lambda shard: int(shard["size_bytes"]),
             "Locks": "locks",
             "Index lag": lambda shard: int(shard["index_lag_entries"]),
         },

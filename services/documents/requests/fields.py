@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from cluster.aws.regions import arn_region, plain_name, qualify
 from services.documents.model.errors import invalid, malformed, not_found
 from services.documents.model.tables import Table
 from services.documents.model.values import TOO_DEEP, Normalizer
@@ -62,11 +63,11 @@ def decode_body(body: bytes) -> dict[str, Any]:
 
 
 def table_name_of(name_or_arn: str) -> str:
-    """Returns the table name in a table ARN, or the argument if it is not an ARN."""
+    """Returns the reference to the table of an ARN, or the argument if it is not an ARN."""
     if not name_or_arn.startswith("arn:"):
         return name_or_arn
     _, _, name = name_or_arn.partition(":table/")
-    return name or name_or_arn
+    return qualify(arn_region(name_or_arn), name) if name else name_or_arn
 
 
 def arn_or_empty(name_or_arn: str) -> str:
@@ -168,8 +169,10 @@ class Fields:
         return "" if value is None else self.check_name(name, value, low)
 
     def check_name(self, name: str, value: str, low: int = 3) -> str:
-        """Returns the table or index name in `value`, and records its violations under the member `name`."""
-        value = table_name_of(value)
+        """Returns the table or index in `value`, and records its violations under the member `name`."""
+        reference = table_name_of(value)
+        if reference != value:
+            value = plain_name(reference)
         if value and not _NAME.fullmatch(value):
             self._violate(name, value, f"satisfy regular expression pattern: {_NAME.pattern}")
         if value and len(value) < NAME_CHARACTERS_MIN:
@@ -178,7 +181,7 @@ class Fields:
             self._violate(name, value, f"have length greater than or equal to {low}")
         if len(value) > 255:
             self._violate(name, value, "have length less than or equal to 255")
-        return value
+        return reference
 
     def table_name(self, low: int = 1) -> str:
         """Returns the required table name. DynamoDB reports an invalid one before it checks other members."""

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from services.documents.expressions.program import Action, Path
+from services.documents.expressions.program import Action, Path, Step, join, path_step, value_step
 from services.documents.model.errors import RequestError, invalid, invalid_parameter, malformed, transaction_canceled
 from services.documents.model.items import encode_item, is_oversized, stored_size
 from services.documents.model.operations import (
@@ -30,12 +30,7 @@ from services.documents.model.tables import (
     key_attributes,
     storage_key,
 )
-from services.documents.model.values import (
-    ITEM_TOO_LARGE,
-    TOO_DEEP,
-    Item,
-    value_size,
-)
+from services.documents.model.values import ITEM_TOO_LARGE, TOO_DEEP, Item, value_size
 from services.documents.model.writes import Write
 from services.documents.requests.fields import Fields, Tables, arn_or_empty, find_table, show, table_name_of
 from services.documents.requests.legacy import bindings_for, legacy_condition, legacy_projection, legacy_update
@@ -146,6 +141,10 @@ def _parse_write(kind: str, fields: Fields) -> tuple[Item, Write]:
         raise invalid("ReturnValues can only be ALL_OLD or NONE")
     condition = legacy_condition(fields, "Expected") or bindings.condition("ConditionExpression", condition_text)
     bindings.finish()
+    # The console's extension: no condition of DynamoDB can exclude additional attributes. The empty path is the item.
+    if kind == "delete" and (expected := fields.get("OrreryExpectedItem", dict)) is not None:
+        is_unchanged = (path_step(), value_step({"M": fields.normalizer.item(expected)}), Step("=", 2))
+        condition = join("AND", [condition, is_unchanged]) if condition else is_unchanged
     return item, Write(kind, b"", b"", condition, actions, return_values, return_old)
 
 

@@ -59,7 +59,7 @@ class StatementBatch(Struct, frozen=True):
             if "Attributes" in entry:
                 entry["Item"] = entry.pop("Attributes")
             if not isinstance(operation, RequestError):
-                entry["TableName"] = operation.table.name
+                entry["TableName"] = operation.table.plain_name
             responses.append(entry)
         reports = [entry.pop("ConsumedCapacity") for entry in responses if "ConsumedCapacity" in entry]
         response: Response = {"Responses": responses}

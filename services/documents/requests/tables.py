@@ -5,6 +5,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cluster.aws.regions import plain_name
 from services.documents.model.catalog import (
     ON_DEMAND_WITH_THROUGHPUT,
     ChangePolicy,
@@ -16,12 +17,7 @@ from services.documents.model.catalog import (
 from services.documents.model.errors import RequestError, invalid, invalid_parameter, not_found
 from services.documents.model.tables import NO_SETTINGS, Index, KeyAttribute, Table
 from services.documents.requests.fields import Fields, Tables, table_name_of
-from services.documents.requests.settings import (
-    index_settings,
-    recovery_settings,
-    resource_policy,
-    table_settings,
-)
+from services.documents.requests.settings import index_settings, recovery_settings, resource_policy, table_settings
 
 ELEMENTS_MAX = 200
 """The limit on the lists for which the API model has none."""
@@ -177,7 +173,7 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
     """Validates CreateTable. The catalog checks that the name is free."""
     if fields.raw.get("TableName") is None:
         raise invalid("The parameter 'TableName' is required but was not present in the request")
-    name = fields.table_name(3)
+    name = plain_name(fields.table_name(3))
     _reject_unsupported(fields, "VectorIndexes", *_GLOBAL_TABLE_PARAMETERS)
     policy = resource_policy(fields, "ResourcePolicy")
     definitions = _definitions(fields, required=True)
@@ -243,9 +239,9 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
 def _existing(tables: Tables, name: str, *, is_backup_request: bool = False) -> Table:
     table = tables(name)
     if table is None and is_backup_request:
-        raise RequestError("TableNotFoundException", f"Table not found: {name}")
+        raise RequestError("TableNotFoundException", f"Table not found: {plain_name(name)}")
     if table is None:
-        raise not_found(f"Table: {name} not found")
+        raise not_found(f"Table: {plain_name(name)} not found")
     return table
 
 
@@ -309,7 +305,7 @@ def update_table(fields: Fields, tables: Tables) -> ChangeTable:
     for index_name in settings_by_index:
         if index_name not in global_names:
             raise not_found(f"Index: {index_name} not found")
-    return change
+    return replace(change, name=table.name)
 
 
 def update_continuous_backups(fields: Fields, tables: Tables) -> ChangeTable:

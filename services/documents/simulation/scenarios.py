@@ -15,7 +15,7 @@ from lab.sim.faults.processes import CrashAtFailpoint
 from lab.sim.faults.schedule import ALL_FAULTS, FaultFactories, inject_faults
 from lab.sim.histories import HistoryCollection
 from lab.sim.placement import MOVE_FAULTS, NODES_MAX, MoveSchedule, fast_moves, placement_settings
-from lab.sim.scenario_config import InvariantViolation, ScenarioConfig, liveness_deadline
+from lab.sim.scenario_config import ScenarioConfig, liveness_deadline
 from runtime import Runtime
 from runtime.sim import SimHost, SimLimits, SwarmOptions, World
 from services.documents.execution import batching, leader
@@ -160,8 +160,7 @@ async def run_scenario(
                 await cluster.moves.shrink()
             await cluster.moves.settle()
         await world.host("auditor").boot(audit)
-    if cluster.broken:
-        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    cluster.verify_invariants()
 
 
 @contextmanager

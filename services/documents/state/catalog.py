@@ -15,12 +15,6 @@ CATALOG_GROUP = 1
 """The ID of the catalog's Raft group, which also holds the member table."""
 TABLES_MAX = 2500
 STREAMS_MAX = 10_000
-STREAM_ORIGINS = "stream-origins"
-"""The feature of members that store `Stream.earlier_splits`."""
-STORED_SETTINGS = "stored-settings"
-"""The feature of members that store `StoredSettings`, `Table.region` and `Catalog.policies`."""
-UNIQUE_SEQUENCE_NUMBERS = "unique-sequence-numbers"
-"""The feature of members that store `Stream.has_unique_numbers`."""
 RECOVERY_INCREMENT = 1_000_000
 """The versions and serial numbers that `orrery recover` skips: more than the lost changes can have used."""
 PAUSED = "Paused"
@@ -116,16 +110,16 @@ class AddTable(Command[Catalog, Table], tag="AddTable"):
     table: Table
     time_ms: int
     earlier_splits: dict[int, int] | None = None
-    """The field of the new `Stream`. It requires the feature STREAM_ORIGINS."""
+    """The field of the new `Stream`."""
     policy: str = ""
-    """The resource policy. It requires the feature STORED_SETTINGS."""
+    """The resource policy."""
     has_unique_numbers: bool = False
-    """The field of the new `Stream`. It requires the feature UNIQUE_SEQUENCE_NUMBERS."""
+    """The field of the new `Stream`."""
 
     def apply(self, state: Catalog) -> Table:
         state.require_unpaused(self.time_ms)
         if self.table.name in state.tables:
-            raise CommandRefused("ResourceInUseException", f"Table already exists: {self.table.name}")
+            raise CommandRefused("ResourceInUseException", f"Table already exists: {self.table.plain_name}")
         if len(state.tables) >= TABLES_MAX:
             raise CommandRefused("LimitExceededException", f"A cluster can have at most {TABLES_MAX} tables")
         table = state.save(self.table, self.time_ms, self)
@@ -135,7 +129,7 @@ class AddTable(Command[Catalog, Table], tag="AddTable"):
 
 
 class SetPolicy(Command[Catalog, str], tag="SetPolicy"):
-    """Replaces or removes a table's resource policy, and returns the old one. It requires STORED_SETTINGS."""
+    """Replaces or removes a table's resource policy, and returns the old one."""
 
     name: str
     table_id: bytes
@@ -163,15 +157,15 @@ class AlterTable(Command[Catalog, Table], tag="AlterTable"):
     stream_label: str
     time_ms: int
     earlier_splits: dict[int, int] | None = None
-    """The field of the new `Stream`. It requires the feature STREAM_ORIGINS."""
+    """The field of the new `Stream`."""
     has_unique_numbers: bool = False
-    """The field of the new `Stream`. It requires the feature UNIQUE_SEQUENCE_NUMBERS."""
+    """The field of the new `Stream`."""
 
     def apply(self, state: Catalog) -> Table:
         state.require_unpaused(self.time_ms)
         table = state.find(self.change.name, self.table_id)
         if table.status == "DELETING":
-            raise CommandRefused("ResourceInUseException", f"Table is being deleted: {table.name}")
+            raise CommandRefused("ResourceInUseException", f"Table is being deleted: {table.plain_name}")
         changed = change_table(table, self.change, self.seed, self.stream_label)
         if isinstance(changed, RequestError):
             raise CommandRefused(changed.code, changed.message)

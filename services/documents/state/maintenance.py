@@ -1,6 +1,7 @@
 """The commands with which background tasks maintain a shard. All are idempotent, so a deposed leader can do no harm."""
 
 from cluster.replica.commands import Command
+from cluster.replica.record_format import decode_record
 from services.documents.model.items import decode_image
 from services.documents.model.keys import ID_BYTES, ROUTING_BYTES, prefix_end
 from services.documents.model.tables import Table, index_entry
@@ -138,7 +139,7 @@ class DeleteReceipts(Command[ItemShard, None], tag="DeleteReceipts"):
 
     def apply(self, state: ItemShard) -> None:
         for key, value in state.scan_prefix(records.RECEIPT):
-            if records.decode_record(value, Receipt).time_ms < self.before_ms:
+            if decode_record(value, Receipt).time_ms < self.before_ms:
                 state.delete(key)
 
 

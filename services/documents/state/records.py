@@ -29,11 +29,9 @@ All values except items and counters are a format version followed by MessagePac
 """
 
 from bisect import bisect_left
-from functools import cache
 from hashlib import blake2b
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
-import msgspec
 from msgspec import Struct
 
 from services.documents.model.errors import RequestError
@@ -55,7 +53,6 @@ TRIMMED = b"m"
 COUNTER = b"n"
 SUMMARY = b"k"
 LOCAL_INDEXES = tuple(b"l" + bytes([ordinal]) for ordinal in range(5))
-FORMAT_VERSION = b"\x01"
 ORDINAL_BITS = 16
 POSITION_BYTES = 10
 
@@ -137,23 +134,6 @@ class CatalogSummary(Struct, frozen=True, array_like=True):
     def is_dropped(self, identifier: bytes) -> bool:
         at = bisect_left(self.ids, identifier)
         return serial_of(identifier) <= self.serial and self.ids[at : at + 1] != (identifier,)
-
-
-def encode_record(value: object) -> bytes:
-    """Returns the stored form of a record."""
-    return FORMAT_VERSION + msgspec.msgpack.encode(value)
-
-
-@cache
-def _decoder(kind: Any) -> msgspec.msgpack.Decoder[Any]:
-    return msgspec.msgpack.Decoder(kind)
-
-
-def decode_record(data: bytes, kind: type[RecordT]) -> RecordT:
-    """Decodes a stored record. Raises ValueError for a format that this release does not know."""
-    if data[:1] != FORMAT_VERSION:
-        raise ValueError(f"a record has the unknown format version {data[:1].hex()}")
-    return cast("RecordT", _decoder(cast("Any", kind)).decode(data[1:]))
 
 
 def first_position(log_index: int) -> int:

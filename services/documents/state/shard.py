@@ -6,6 +6,7 @@ from typing import Any, cast
 from zlib import crc32
 
 from cluster.replica.range_state import RangeState, Split
+from cluster.replica.record_format import decode_record, encode_record
 from cluster.replica.record_state import RecordEngine
 from services.documents.model.items import decode_image, stored_size
 from services.documents.model.keys import ID_BYTES, ROUTING_BYTES, prefix_end
@@ -19,8 +20,6 @@ from services.documents.state.records import (
     Lock,
     RecordT,
     Transaction,
-    decode_record,
-    encode_record,
     first_position,
     position_key,
 )

@@ -5,14 +5,13 @@ from collections.abc import Callable
 from functools import partial
 from io import BytesIO
 
+from cluster.pipeline.faults.effects import ResponseBacklog
 from cluster.pipeline.faults.fault import Fault
 from services.gateway.faults.relay import Relay
 from services.gateway.faults.support import DELAYED_BYTES_MAX, ProxiedRequest
 from services.gateway.proxy.heads import Fields, ResponseHead
 from services.gateway.upstreams.body_buffering import HELD_BYTES_MAX
 
-HELD_RESPONSE_BYTES_MAX = 256 << 10
-"""The size of a delayed response's body above which the gateway stops reading it until the delay ends."""
 _STEP_BYTES = 256
 """The approximate memory that holding a chunk takes, besides its data."""
 
@@ -119,10 +118,8 @@ class LateResponse(Relay):
 
     def __init__(self, request: ProxiedRequest, fault: Fault) -> None:
         super().__init__(request, fault)
-        self._held: list[Callable[[], None]] | None = []
-        """The calls that deliver the response received so far, or None after the delay."""
-        self._held_bytes = 0
-        self._timer: asyncio.Task[None] | None = None
+        pause = partial(self.set_upstream_reading, reads=False)
+        self._output = ResponseBacklog(pause, self._end_delay, self.exchange.client.disconnect)
 
     def on_head(self, head: ResponseHead, data: bytes) -> None:
         self._deliver(partial(super().on_head, head, data), len(data))
@@ -134,28 +131,13 @@ class LateResponse(Relay):
         self._deliver(partial(super().on_end, trailers), 0)
 
     def _deliver(self, step: Callable[[], None], size: int) -> None:
-        if self._held is None:
-            step()
-            return
-        self._held.append(step)
-        self._held_bytes += size + _STEP_BYTES
-        if self._held_bytes > HELD_RESPONSE_BYTES_MAX:
-            self.set_upstream_reading(reads=False)
-        if self._timer is None:
-            self._timer = asyncio.get_running_loop().create_task(self.fault.wait(), name="delayed response")
-            self._timer.add_done_callback(self._end_delay)
+        self._output.intercept(self.fault)
+        self._output.send(step, size + _STEP_BYTES)
 
-    def _end_delay(self, timer: asyncio.Task[None]) -> None:
-        steps = self._held or []
-        self._held = None
-        if timer.cancelled():
-            return
-        for step in steps:
-            step()
+    def _end_delay(self) -> None:
         if self.has_client:
             self.set_upstream_reading(reads=not self.exchange.client.is_congested)
 
     def cancel(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        self._output.cancel()
         super().cancel()

@@ -4,17 +4,9 @@ import asyncio
 from collections.abc import Awaitable
 
 from cluster.pipeline.core import FaultChooser
+from cluster.pipeline.faults.effects import InjectedDrop, InjectedError, intercept_request
 from cluster.pipeline.faults.fault import Fault
-from cluster.pipeline.faults.rule import (
-    DELAY,
-    DELAY_RESPONSE,
-    DROP_REQUEST,
-    DROP_RESPONSE,
-    ERROR,
-    ERROR_AFTER,
-    PARTIAL,
-    FaultKind,
-)
+from cluster.pipeline.faults.rule import DELAY, DELAY_RESPONSE, DROP_RESPONSE, ERROR_AFTER, PARTIAL, FaultKind
 from services.gateway.faults.delays import LateRequest, LateResponse
 from services.gateway.faults.losses import LostResponse, TruncatedResponse, injected_error
 from services.gateway.faults.relay import Relay
@@ -58,9 +50,12 @@ def _execute(request: ProxiedRequest, fault: Fault | None) -> None:
     exchange = request.exchange
     if fault is None:
         exchange.chain.handler.handle(exchange)
-    elif fault.kind == DROP_REQUEST:
+        return
+    try:
+        intercept_request(request, fault)
+    except InjectedDrop:
         exchange.client.disconnect()
-    elif fault.kind == ERROR:
+    except InjectedError:
         exchange.respond(injected_error(fault))
     else:
         _RELAYS[fault.kind](request, fault).start()

@@ -2,8 +2,8 @@
 
 import asyncio
 
+from cluster.pipeline.faults.effects import InjectedDrop, InjectedError, lose_response
 from cluster.pipeline.faults.fault import Fault
-from cluster.pipeline.faults.rule import ERROR_AFTER
 from services.gateway.faults.relay import Relay
 from services.gateway.faults.support import ProxiedRequest
 from services.gateway.http2.grpc import CONTENT_TYPE
@@ -47,9 +47,11 @@ class LostResponse(Relay):
             return
         self.has_client = False
         self.exchange.copy_result_of(self.forwarded)
-        if self.fault.kind == ERROR_AFTER:
+        try:
+            lose_response(self.fault)
+        except InjectedError:
             self.exchange.respond(injected_error(self.fault))
-        else:
+        except InjectedDrop:
             self.request.dropped_status = self.forwarded.status
             self.exchange.error_code = ""  # The metrics count the codes of the errors that clients receive.
             self.exchange.client.disconnect()

@@ -158,7 +158,7 @@ def _check_application(directory: ClusterDirectory, name: str, target: str) -> R
 
 
 def _check_options(directory: ClusterDirectory, name: str, instance_id: str, options: list[str]) -> None:
-    """Raises OperatorError if another instance has other options, or if a gateway would ignore them."""
+    """Raises OperatorError if another instance has other options."""
     # A user may register a service without the permission to read it.
     readable = {service["name"] for service in _call_registry(directory, "services").get("services", ())}
     endpoints = _list_endpoints(directory, name) if name in readable else []
@@ -171,15 +171,6 @@ def _check_options(directory: ClusterDirectory, name: str, instance_id: str, opt
             raise OperatorError(
                 f"another instance of {name} has {flags}; use the same options, or remove it first", code=2
             )
-    if not options:
-        return
-    for node in _active_gateways(directory):
-        with suppress(Unreachable, ValueError):
-            page = _get_admin_page(node, "/routes")
-            if "routes" in page and "tags" not in page:
-                raise OperatorError(
-                    f"{node.name} runs a release without route options; upgrade it with `orrery restart`"
-                )
 
 
 def _options_among(tags: Iterable[str]) -> set[str]:

@@ -5,11 +5,11 @@ denial. Orrery's own services report the requests that the gateway forwards to t
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from copy import copy
 
 from cluster.pipeline import DENIED, FAILED, RECEIVED, OperationCounts, Outcome, Pipeline
-from cluster.pipeline.core import UNKNOWN
+from cluster.pipeline.core import UNKNOWN, OpenConnection
 from cluster.pipeline.outcomes import outcome_of_http_status
 from cluster.telemetry.series import Distribution
 from cluster.users.tokens import INTERNAL
@@ -99,6 +99,12 @@ class GatewayRequests:
                 return
             exchange.timeout_s += injector.longest_delay_s
         exchange.chain.handler.handle(exchange)
+
+    def list_connections(self, exchanges: Iterable[Exchange]) -> Iterator[OpenConnection]:
+        """Yields the connections whose requests to the user's own services an outage ends."""
+        for exchange in exchanges:
+            if exchange.upstream_target and self._is_for_application(exchange):
+                yield OpenConnection("http", exchange.client.disconnect, self._describe(exchange).resources)
 
     def _admit(self, exchange: Exchange) -> ProxiedRequest:
         request = self._in_progress[exchange] = self._describe(exchange)

@@ -4,11 +4,12 @@ import asyncio
 import ssl
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from ipaddress import IPv4Network, IPv6Network
 
 from cluster.pipeline import Pipeline
+from cluster.pipeline.core import OpenConnection
 from net.draining import STREAM_IDLE_S_MAX
 from net.http.address import join_address, parse_ip, split_address
 from net.http.eviction import RejectingProtocol, pick_connection_to_evict
@@ -120,6 +121,7 @@ class Proxy(Router):
         self._durations = self._requests.durations
         self._is_pipeline_active = self.pipeline.is_active
         self.pipeline.activity_observers.append(self._on_activity_change)
+        self.pipeline.connection_listers.append(self._list_connections)
         self.access_log: AccessLog | None = None
         self.request_ids: RequestIds | None = None
         self.sampler: RequestSampler | None = None
@@ -155,6 +157,10 @@ class Proxy(Router):
     def statuses(self) -> Counter[int]:
         """Response counts by status; 0 counts clients that disconnected first."""
         return self._requests.count_by_status()
+
+    def _list_connections(self) -> Iterator[OpenConnection]:
+        for connection in self._connections:
+            yield from self._requests.list_connections(connection.exchanges())
 
     def _on_activity_change(self) -> None:
         self._is_pipeline_active = self.pipeline.is_active

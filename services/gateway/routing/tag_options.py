@@ -1,6 +1,6 @@
 """The `route-option=` tags, which apply to all routes that a service requests with `route=` tags.
 
-They are separate tags, so that the gateways and registries of release 0.5 ignore them.
+Each option is a separate tag.
 
 Anyone who can register a service can set them, so no tag names a directory. `static` refers to a link that the operator
 has created on the gateway's machine, for exactly this service and route.

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.orrery.kv.v1.command_pb2 import MemberAttributes, MemberChange
+from cluster.raft.core.decisions import quorum_size
 from net.http.address import split_address
 from runtime import Randomness
 from services.kv import commands, errors
@@ -41,7 +42,7 @@ class ClusterServicer:
         voting = [member for member in self._list_members() if not member.isLearner]
         if not request.isLearner:
             started = _count_started(voting)
-            new_quorum = _quorum_size(len(voting) + 1)
+            new_quorum = quorum_size(len(voting) + 1)
             # A cluster of one member could never grow otherwise, because the new quorum includes the new member.
             is_single_member = started == len(voting) == 1
             if started < new_quorum and not is_single_member:
@@ -68,7 +69,7 @@ class ClusterServicer:
         change = self._build_change(MemberChange.REMOVE, MemberAttributes(id=request.ID))
         removes_voter = len(remaining) < len(voting)
         if removes_voter:
-            new_quorum = _quorum_size(len(remaining))
+            new_quorum = quorum_size(len(remaining))
             if _count_started(remaining) < new_quorum:
                 raise errors.RequestRejected(errors.NOT_ENOUGH_STARTED)
             active = await self._active_member_ids(voting)
@@ -135,12 +136,6 @@ class ClusterServicer:
         # Validate a copy, because the function modifies its argument.
         copy = MemberChange.FromString(change.SerializeToString())
         entries_written_by_change(copy, machine.members)
-        for other in machine.members.values():
-            if other.id == member.id or other.is_removed:
-                continue
-            has_started = bool(other.name)
-            if has_started and not other.knows_changes:
-                raise errors.RequestRejected(errors.OLD_MEMBERS)
         return change
 
     async def _wait_until(self, holds: Callable[[], bool], within_s: float | None = None) -> None:
@@ -153,10 +148,6 @@ class ClusterServicer:
                     await asyncio.sleep(POLL_INTERVAL_S)
         except TimeoutError:
             raise errors.RequestRejected(errors.TIMED_OUT) from None
-
-
-def _quorum_size(voter_count: int) -> int:
-    return voter_count // 2 + 1
 
 
 def _count_started(members: Sequence[pb.Member]) -> int:

@@ -22,7 +22,7 @@ from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.permissions import PUBLIC
 from cluster.pipeline.rest import RestDispatcher, Route, plain_route
 from cluster.telemetry.metrics_page import MetricsPage
-from net.http import Handler, HttpError, HttpLimits, Request, Response
+from net.http import Handler, HttpError, HttpLimits, Request, Response, json_response
 from net.rpc.transcoding import Transcoder
 from services.kv.api.json_parts import GatewayServer, LargeResponse, stream_json
 from services.kv.api.request_context import RequestContext
@@ -123,7 +123,7 @@ class EtcdHttpApi(RestDispatcher):
         version = self._etcd_version
         minor = ".".join([*version.split(".")[:2], "0"])
         document = {"etcdserver": version, "etcdcluster": minor, "storage": minor}
-        return Response(200, msgspec.json.encode(document), JSON)
+        return json_response(document)
 
     # ---- health
 

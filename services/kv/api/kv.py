@@ -3,12 +3,15 @@
 from collections.abc import AsyncIterator
 from functools import partial
 
+from grpc import StatusCode
+
+from cluster.clients.kv.free_space import requires_free_space
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from services.kv import commands
 from services.kv.api.range_stream import check_range_stream, stream_range_pages
 from services.kv.api.request_context import Context, RequestContext, abort_with_error
 from services.kv.checks import check_put, check_range, check_txn, validate_delete_range
-from services.kv.errors import RequestRejected
+from services.kv.errors import EtcdError, RequestRejected
 from services.kv.mvcc import transactions
 from services.kv.mvcc.ranges import read_range
 from services.kv.mvcc.responses import KvResponse
@@ -68,6 +71,9 @@ class KvServicer:
             return await calls.serialize_response(
                 KvResponse(view.revision, partial(transactions.read_txn, view, request))
             )
+        disk_full_reason = calls.free_space_condition_failure()
+        if disk_full_reason and requires_free_space(request):
+            raise RequestRejected(EtcdError(StatusCode.FAILED_PRECONDITION, disk_full_reason))
         if calls.may_exceed_response_limit(summary.returning_pairs):
             await calls.check_response_size(
                 partial(transactions.check_response_size, ReadView(calls.machine.store.begin_transaction()), request)

@@ -115,6 +115,8 @@ class RequestContext:
         """The IDs of the members that have reported a full disk."""
         self.disk_full_reason: Callable[[], str] = lambda: ""
         """Returns the reason that full disks block writes that grow the state, or an empty string."""
+        self.free_space_condition_failure: Callable[[], str] = lambda: ""
+        """Returns the reason for rejecting transactions with the condition HAS_FREE_SPACE, or an empty string."""
         self.reachable_members: Callable[[], Awaitable[Collection[int]]] = _no_members
         """Polls the other members, and returns the IDs of those that respond."""
         self.participants: Callable[[], Collection[int]] = lambda: ()

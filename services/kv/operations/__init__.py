@@ -1,1 +1,1 @@
-"""Operational support for kv: backups, chaos traffic, dashboard panels and console views."""
+"""Operational support for kv: backups, chaos traffic, dashboard panels and console pages."""

@@ -10,7 +10,7 @@ from msgspec import Meta, Struct
 from cluster.clients.kv.ranges import prefix_end
 from net.http import HttpError
 from plugin.page_calls import PAGE_ROWS, SEARCH_S, Call, CallContext, ListPage, SearchBytes, Value
-from services.kv.operations.views import read_range
+from plugin.service_api import ServiceApiClient
 
 SCANNED_KEYS = 2000
 """The keys that a search for a substring reads with one request."""
@@ -51,6 +51,12 @@ class _ChangeKey(Struct):
     revision: Annotated[str, Meta(pattern=r"\A[0-9]{1,18}\Z")]
     """The modification revision that the user has seen, which is 0 for a new key."""
     value: bytes = b""
+
+
+async def read_range(api: ServiceApiClient, request: object) -> Any:
+    """Returns the response to a Range request. A node without a quorum would respond only after a timeout."""
+    api.reads_from_ready_node = True
+    return await api.query("/v3/kv/range", request)
 
 
 def _base64(data: bytes) -> str:
@@ -118,7 +124,7 @@ async def _get_key(context: CallContext, asked: _GetKey) -> _KeyDetails:
         lease = f"{int(pair['lease']):x}"
         time_to_live = await context.api.query("/v3/lease/timetolive", {"ID": pair["lease"]})
         ttl_s = int(time_to_live.get("TTL", 0))
-    value = Value.of(b64decode(pair.get("value", "")))
+    value = Value.of(b64decode(pair.get("value", "")), context.value_bytes_max)
     return _KeyDetails(value, pair["version"], pair["mod_revision"], pair["create_revision"], lease, ttl_s)
 
 
@@ -142,8 +148,8 @@ async def _delete_key(context: CallContext, asked: _ChangeKey) -> None:
 
 
 CALLS = {
-    "list": Call(_list_keys, _ListKeys),
-    "get": Call(_get_key, _GetKey),
+    "list": Call(_list_keys, _ListKeys, for_readers=True),
+    "get": Call(_get_key, _GetKey, for_readers=True),
     "put": Call(_put_key, _ChangeKey, changes_data=True),
     "delete": Call(_delete_key, _ChangeKey, changes_data=True),
 }

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 
 from plugin.service_api import ServiceApiClient
 from plugin.state import ENTRIES_MAX, ServiceState
-from services.kv.operations.views import read_range
+from services.kv.operations.calls import read_range
 
 
 async def read_state(api: ServiceApiClient, variables: Mapping[str, str], state: ServiceState) -> None:

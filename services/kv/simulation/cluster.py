@@ -98,14 +98,8 @@ class KvCluster(SimCluster):
         async with liveness_deadline(self.world, self.patience_s, "a member has not joined the quorum"):
             await poll_until(lambda: self.observer.are_all_members_active(self.members))
 
-    settled = wait_for_leader  # The name in earlier releases.
-    whole = wait_until_recovered  # The name in earlier releases.
-
 
 def connect(runtime: Runtime, member: str) -> grpc.aio.Channel:
     """Returns a channel to a member's client port, given a simulated host's name or a real `host:port`."""
     address = member if ":" in member else f"{member}:{CLIENT_PORT}"
     return create_channel(address, net=runtime.net, random=runtime.random)
-
-
-Shape = ClusterShape  # The name in earlier releases.

@@ -92,8 +92,3 @@ async def wipe_disks(cluster: KvCluster) -> None:
 async def _wait_for_steady_state(cluster: KvCluster) -> None:
     await cluster.wait_for_leader()
     await asyncio.sleep(STEADY_S)
-
-
-held = sequential_faults  # The name in earlier releases.
-rot = corrupt_logs  # The name in earlier releases.
-wipe = wipe_disks  # The name in earlier releases.

@@ -168,6 +168,3 @@ SETTINGS = {
     ),
 }
 """The configuration of each simulation scenario, by scenario name."""
-
-scenario = run_scenario  # The name in earlier releases.
-kv_setting = kv_scenario  # The name in earlier releases.

@@ -6,6 +6,7 @@ import grpc
 import grpc.aio
 
 from cluster.aws.protocols import AwsError
+from cluster.aws.regions import from_grpc
 from cluster.pb.orrery.notifications.v1 import notifications_pb2 as pb
 from cluster.replica import CommandRefused, Overloaded, ReplicaError
 from net.http.url import split_credentials
@@ -40,6 +41,8 @@ class NotificationsApi:
             try:
                 if self._running_bytes > RUNNING_BYTES_MAX:
                     raise Overloaded("too many calls are running")
+                if isinstance(request, pb.PublishRequest):
+                    request.topic = from_grpc(request.topic, context)
                 return await method(request)
             except (ValueError, AwsError) as error:
                 return await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
@@ -61,8 +64,9 @@ class NotificationsApi:
 
     async def get_topic(self, request: pb.GetTopicRequest) -> pb.Topic:
         state = await self._store.shard.read()
-        message = _topic_message(state, state.require_topic(request.name))
-        for subscription in state.by_topic[request.name].values():
+        topic = self._store.require_topic(state, request.name)
+        message = _topic_message(state, topic)
+        for subscription in state.by_topic[topic.name].values():
             backlog = state.backlogs[subscription.id]
             message.subscriptions.add(
                 arn=subscription.arn,

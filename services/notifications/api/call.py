@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from cluster.aws.protocols import AwsError
+from cluster.aws.regions import arn_region, describe_other_regions, plain_name, qualify, signing_region
 from cluster.aws.request import AwsRequest
 from cluster.aws.short_pages import shortened_page_length
 from net.s3.xml_documents import Content
@@ -81,19 +82,37 @@ class Call(NamedTuple):
     input: Parameters
     store: TopicStore
 
-    def topic_name(self, action: str, parameter: str = "TopicArn") -> str:
-        """Returns the name in a topic's ARN, if the caller may perform `action` on it."""
+    @property
+    def region(self) -> str:
+        """The region of the signature, or an empty string."""
+        return signing_region(self.request.http)
+
+    def reference(self, parameter: str) -> str:
+        """Returns the reference to the resource of an ARN."""
         name = ":".join(self.input.arn(parameter))
-        self.request.require(action, name, TOPIC)
-        return name
+        return qualify(arn_region(self.input.text(parameter)), name)
+
+    def topic_reference(self, action: str, parameter: str = "TopicArn") -> str:
+        """Returns the reference to the topic of an ARN, if the caller may perform `action` on it."""
+        reference = self.reference(parameter)
+        self.request.require(action, plain_name(reference), TOPIC)
+        return reference
+
+    def listed_topics(self, state: SnsState, *actions: str) -> list[str]:
+        """Returns the stored names of the region's topics on which the caller may perform one of `actions`."""
+        region = self.region
+        names = [name for name, topic in state.topics.items() if self.store.regions.lists(region, topic.region)]
+        allows = self.request.allows
+        return [name for name in names if any(allows(action, plain_name(name), TOPIC) for action in actions)]
 
     async def topic(self, action: str, parameter: str = "TopicArn") -> tuple[Topic, SnsState]:
         """Returns the requested topic and the current state, if the caller may perform `action` on it."""
-        name = self.topic_name(action, parameter)
+        reference = self.topic_reference(action, parameter)
         state = await self.store.shard.read()
-        if parameter == "ResourceArn" and name not in state.topics:
-            raise AwsError("ResourceNotFound", "Resource does not exist", 404)
-        return state.require_topic(name), state
+        if parameter == "ResourceArn" and self.store.locate(state, reference) not in state.topics:
+            elsewhere = describe_other_regions(reference, state.region_of, state.topics)
+            raise AwsError("ResourceNotFound", f"Resource does not exist{elsewhere}", 404)
+        return self.store.require_topic(state, reference), state
 
     def page(self, name: str, keys: Iterable[str], render: Callable[[str], Content]) -> Result:
         """Returns one page of a listing in the order of its keys. A token is the first key of a page."""

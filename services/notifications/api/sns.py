@@ -8,6 +8,7 @@ from cluster.aws.classifier import signed_api
 from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, parse_query_request
 from cluster.aws.query import nest_parameters
+from cluster.aws.regions import arn_region
 from cluster.pipeline import AccessDenied, Pipeline
 from cluster.replica import CommandRefused, ReplicaError
 from net.http import Response
@@ -30,6 +31,14 @@ _LEVEL_BYTES = 200
 """The memory of one level of a nested parameter."""
 _ACTIONS = sns_topics.ACTIONS | sns_subscriptions.ACTIONS | sns_publish.ACTIONS | sns_mobile.ACTIONS
 _LINKS = ("ConfirmSubscription", "Unsubscribe", GET_CERTIFICATE)
+_RESOURCE_PARAMETERS = {
+    "TopicArn",
+    "TargetArn",
+    "SubscriptionArn",
+    "ResourceArn",
+    "PlatformApplicationArn",
+    "EndpointArn",
+}
 _TOPIC_PARAMETERS = ("TopicArn", "TargetArn", "ResourceArn", "SubscriptionArn", "Name")
 _match_topic = re.compile(r"(?:(?:[^:]*:){5})?([^:]{0,256})").match
 """Captures the topic's name in an ARN or in a plain name."""
@@ -94,7 +103,13 @@ class SnsApi(AwsHandler[SnsRequest, Call]):
         # A name such as `Tags.member.1.Key` has one level more than it has periods.
         levels = len(parameters) + "".join(parameters).count(".")
         request.decoded_bytes = len(request.http.body) + _LEVEL_BYTES * levels
-        return Call(request, Parameters(nest_parameters(parameters)), self._store)
+        call = Call(request, Parameters(nest_parameters(parameters)), self._store)
+        for name in _RESOURCE_PARAMETERS & parameters.keys():
+            region = arn_region(parameters[name])
+            if self._store.regions.rejects(call.region, region):
+                reason = f"the ARN is in {region[:100]}, but the request is signed for {call.region}"
+                raise AwsError("InvalidParameter", f"Invalid parameter: {name} Reason: {reason}")
+        return call
 
     async def execute(self, request: SnsRequest, decoded: Call) -> Response:
         action = request.operation.name

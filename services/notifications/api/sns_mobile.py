@@ -4,10 +4,13 @@ The actions need the grant `read` or `write` on the inbox.
 """
 
 import re
+from collections.abc import Callable, Mapping
+from functools import partial
 
 from cluster.aws.protocols import AwsError
-from cluster.aws.regions import signing_region
+from cluster.aws.regions import UPGRADE_REQUIRED, RegionOf, arn_region, plain_name, qualify
 from cluster.aws.sts import ACCOUNT_ID
+from cluster.spec import AWS_REGION
 from net.s3.xml_documents import Content
 from services.notifications.api.call import Action, Call, Result, attributes_result
 from services.notifications.api.sns_subscriptions import phone_number
@@ -56,6 +59,24 @@ def _path(call: Call, kind: str) -> str:
     return path
 
 
+def stored_path(
+    resolve: Callable[[str, RegionOf], str], resources: Mapping[str, Resource], region: str, path: str
+) -> str:
+    """Returns a path with the stored name of its application. `resolve` is a method of `Regions`."""
+    parts = path.split("/", 3)
+    if len(parts) < 3:
+        return path
+
+    def with_name(name: str) -> str:
+        return "/".join([*parts[:2], name, *parts[3:]])
+
+    def region_of(name: str) -> str | None:
+        resource = resources.get(with_name(name))
+        return None if resource is None else arn_region(resource.arn)
+
+    return with_name(resolve(qualify(region, parts[2]), region_of))
+
+
 def _kind(call: Call) -> str:
     """Returns the kind of resource that an action such as `GetEndpointAttributes` or `DeleteEndpoint` names."""
     if call.request.operation.name.endswith((_APPLICATION, "ApplicationAttributes")):
@@ -65,7 +86,8 @@ def _kind(call: Call) -> str:
 
 async def _find(call: Call, kind: str) -> Resource | None:
     resources = await _resources(call)
-    return resources.get(_path(call, kind))
+    region = arn_region(call.input.text(f"{kind}Arn"))
+    return resources.get(stored_path(call.store.regions.find, resources, region, _path(call, kind)))
 
 
 async def _require(call: Call, kind: str) -> Resource:
@@ -102,8 +124,9 @@ def _changed(old: Resource, changes: dict[str, str]) -> Resource:
     return Resource(old.path, old.arn, {name: value for name, value in attributes.items() if value})
 
 
-def _new(call: Call, path: str) -> Resource:
-    return Resource(path, f"arn:aws:sns:{signing_region(call.request.http)}:{ACCOUNT_ID}:{path}", {"Enabled": "true"})
+def _new(region: str, path: str) -> Resource:
+    plain_path = "/".join(map(plain_name, path.split("/")))
+    return Resource(path, f"arn:aws:sns:{region}:{ACCOUNT_ID}:{plain_path}", {"Enabled": "true"})
 
 
 async def _save(call: Call, old: Resource | None, new: Resource) -> None:
@@ -130,10 +153,13 @@ async def _create_application(call: Call) -> Result:
         raise invalid("Attributes Reason: PlatformPrincipal attribute provided without PlatformCredential")
     if has_credential and not has_principal and platform != "GCM":
         raise invalid("Attributes Reason: PlatformCredential attribute provided without PlatformPrincipal")
-    path = f"app/{platform}/{name}"
+    plain_path = f"app/{platform}/{name}"
+    path = stored_path(call.store.regions.place, resources, call.region, plain_path)
     old = resources.get(path)
-    new = _changed(old or _new(call, path), attributes)
+    new = _changed(old or _new(call.region or AWS_REGION, path), attributes)
     if old is None:
+        if path != plain_path and not await call.store.regions.are_supported():
+            raise invalid(f"Name Reason: {UPGRADE_REQUIRED}")
         await _save(call, None, new)
     elif new != old:
         raise invalid("Name Reason: An application with the same name but different properties already exists")
@@ -145,7 +171,7 @@ async def _create_endpoint(call: Call) -> Result:
     resources = call.store.shard.state.resources
     attributes = {name: call.input.text(name) for name in ("Token", "CustomUserData")}
     path = f"endpoint{application.path.removeprefix('app')}/{new_id(call.store.random)}"
-    new = _changed(_new(call, path), attributes | call.input.mapping("Attributes"))
+    new = _changed(_new(arn_region(application.arn), path), attributes | call.input.mapping("Attributes"))
     old = next(filter(new.has_same_token, resources.values()), None)
     if old is None:
         await _save(call, None, new)
@@ -178,7 +204,9 @@ async def _list(call: Call) -> Result:
     if call.request.operation.name == "ListPlatformApplications":
         resources = await _resources(call)
         kind = _APPLICATION
-        paths = [path for path in resources if path.startswith("app/")]
+        is_listed = partial(call.store.regions.lists, call.region)
+        applications = [resource for resource in resources.values() if resource.path.startswith("app/")]
+        paths = [application.path for application in applications if is_listed(arn_region(application.arn))]
     else:
         parent = await _require(call, _APPLICATION)
         resources = call.store.shard.state.resources

@@ -4,9 +4,11 @@ import re
 from collections.abc import Sequence
 
 from cluster.aws.protocols import AwsError
+from cluster.aws.regions import arn_region
 from cluster.aws.short_pages import shortened_page_length
 from net.s3.xml_documents import Content
 from services.notifications.api.call import Action, Call, Parameters, Result
+from services.notifications.api.sns_mobile import stored_path
 from services.notifications.api.sns_subscriptions import phone_number
 from services.notifications.permissions import INBOX
 from services.notifications.sns.attributes import parse_attributes
@@ -101,7 +103,7 @@ async def _publish(call: Call) -> Result:
 
 async def _publish_to_topic(call: Call, parameter: str, message: Message) -> Result:
     """Publishes to the topic whose ARN is in `parameter`."""
-    name = call.topic_name("write", parameter)
+    name = call.topic_reference("write", parameter)
     [receipt] = await call.store.publish(name, [message])
     return _render_receipt(name, receipt)
 
@@ -121,7 +123,8 @@ async def _publish_to_endpoint(call: Call, path: str, message: Message) -> Resul
     """Stores a push notification in the inbox, addressed to ENDPOINT_ID@push.invalid."""
     call.request.require("write", None, INBOX)
     state = await call.store.shard.read()
-    endpoint = state.resources.get(path)
+    region = arn_region(call.input.text("TargetArn"))
+    endpoint = state.resources.get(stored_path(call.store.regions.find, state.resources, region, path))
     if endpoint is None:
         raise invalid("TargetArn Reason: No endpoint found for the target arn specified")
     if state.resources[endpoint.application].attributes["Enabled"] == "false":
@@ -155,9 +158,10 @@ def _invalid_entry_id(entry_id: str, reason: str) -> AwsError:
 
 
 async def _publish_batch(call: Call) -> Result:
-    name = call.topic_name("write")
+    name = call.topic_reference("write")
     entries = call.input.members("PublishBatchRequestEntries")
-    if name not in call.store.shard.state.topics:  # A missing topic takes precedence over invalid entries.
+    state = call.store.shard.state
+    if call.store.locate(state, name) not in state.topics:  # A missing topic takes precedence over invalid entries.
         await call.topic("write")
     ids = _entry_ids(entries)
     messages = [_parse_message(call, entry, position) for position, entry in enumerate(entries, 1)]

@@ -12,6 +12,7 @@ from itertools import chain
 from msgspec.structs import replace
 
 from cluster.aws.protocols import AwsError
+from cluster.aws.regions import arn_region, plain_name, qualify
 from cluster.aws.sts import ACCOUNT_ID
 from cluster.delivery import HttpTarget
 from net.http.url import split_credentials
@@ -140,7 +141,7 @@ def _confirmation(call: Call, topic: Topic, kind: MessageType, text: str) -> Mes
     return call.store.new_message(text, type=kind, signature_version=version)
 
 
-def _new_subscription(call: Call, topic: Topic, state: SnsState) -> Subscription:
+def _new_subscription(call: Call, topic: Topic, state: SnsState, *, has_regional_queues: bool) -> Subscription:
     """Returns the subscription that a Subscribe request describes, without its attributes."""
     protocol = call.input.text("Protocol").lower()
     endpoint = _checked_endpoint(topic, protocol, call.input.text("Endpoint"))
@@ -151,21 +152,24 @@ def _new_subscription(call: Call, topic: Topic, state: SnsState) -> Subscription
     token = call.store.random.bytes(32).hex()
     base_url = call.store.scheme + host
     new = Subscription(subscription_id, topic.arn, protocol, endpoint, token, base_url, _subscriber(call))
+    qualified_topic = "" if topic.name == plain_name(topic.name) else topic.name
+    new = replace(new, qualified_topic=qualified_topic, has_regional_queues=has_regional_queues)
     if protocol in ("sqs", "sms"):
         new = replace(new, state="confirmed", is_authenticated=True)
     if protocol == "sqs" and endpoint.endswith(".fifo"):
         deleted = [other for other in state.subscriptions.values() if other.state == "deleted"]
         of_topic = [other for other in deleted if other.topic == topic.name]
-        predecessors = [other.id for other in of_topic if other.destination == new.destination]
+        predecessors = [other.id for other in of_topic if other.has_same_destination(new)]
         new = replace(new, predecessors=tuple(sorted(predecessors)))
     return new
 
 
 async def _subscribe(call: Call) -> Result:
+    has_regional_queues = not call.store.regions.is_shared and await call.store.regions.are_supported()
     topic, state = await call.topic("read")
-    requested = _new_subscription(call, topic, state)
+    requested = _new_subscription(call, topic, state, has_regional_queues=has_regional_queues)
     others = state.by_topic[topic.name].values()
-    existing = next((other for other in others if other.destination == requested.destination), None)
+    existing = next((other for other in others if other.has_same_destination(requested)), None)
     subscription = _with_changes(call, existing or requested, call.input.mapping("Attributes"), is_creation=True)
     if existing is not None:
         if settings.normalized_attributes(subscription) != settings.normalized_attributes(existing):
@@ -189,8 +193,9 @@ def _has_token(call: Call, subscription: Subscription) -> bool:
 
 
 async def _confirm_subscription(call: Call) -> Result:
-    name = ":".join(call.input.arn("TopicArn"))
+    reference = call.reference("TopicArn")
     state = await call.store.shard.read()
+    name = call.store.locate(state, reference)
     if not _is_token(call.input.text("Token")):
         if call.request.is_link or name not in state.topics:
             raise invalid("Token")
@@ -214,7 +219,9 @@ async def _find(call: Call, *, is_change: bool) -> tuple[Topic, Subscription] | 
     if len(rest) != 1 or not _is_id(rest[0]):
         raise invalid("SubscriptionId")
     state = await call.store.shard.read()
-    subscription = state.by_topic.get(name, {}).get(rest[0])
+    region = arn_region(call.input.text("SubscriptionArn"))
+    stored = call.store.locate(state, qualify(region, name))
+    subscription = state.by_topic.get(stored, {}).get(rest[0])
     action = "read"
     if is_change and subscription is not None:
         acts_as_owner = _is_caller(call, subscription.owner) and call.request.allows("read", name, TOPIC)
@@ -223,7 +230,7 @@ async def _find(call: Call, *, is_change: bool) -> tuple[Topic, Subscription] | 
     call.request.require(action, name, TOPIC)
     if subscription is None:
         return None
-    return state.topics[name], subscription
+    return state.topics[stored], subscription
 
 
 async def _require(call: Call, *, is_change: bool) -> tuple[Topic, Subscription]:
@@ -300,7 +307,7 @@ async def _list_subscriptions(call: Call) -> Result:
         names = [topic.name]
     else:
         state = await call.store.read_for_listing()
-        names = [name for name in state.topics if call.request.allows("read", name, TOPIC)]
+        names = call.listed_topics(state, "read")
 
     def render(subscription_id: str) -> Content:
         subscription = state.subscriptions[subscription_id]

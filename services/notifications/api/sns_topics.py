@@ -7,8 +7,9 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.aws.protocols import AwsError
-from cluster.aws.regions import signing_region
+from cluster.aws.regions import UPGRADE_REQUIRED, qualify
 from cluster.aws.sts import ACCOUNT_ID
+from cluster.spec import AWS_REGION
 from services.notifications.api.call import Action, Call, Result, attributes_result
 from services.notifications.permissions import TOPIC
 from services.notifications.sns import settings
@@ -53,12 +54,15 @@ async def _create_topic(call: Call) -> Result:
     if policy := call.input.text("DataProtectionPolicy"):
         changes["DataProtectionPolicy"] = policy
     creator = call.request.principal.name if call.request.principal else ""
-    region = signing_region(call.request.http)
-    new = Topic(name, region, new_id(call.store.random), tags=_tags(call, {}), creator=creator)
+    tags = _tags(call, {})
     state = await call.store.shard.read()
-    topic = state.topics.get(name, new)
+    stored = call.store.regions.place(qualify(call.region, name), state.region_of)
+    new = Topic(stored, call.region or AWS_REGION, new_id(call.store.random), tags=tags, creator=creator)
+    topic = state.topics.get(stored, new)
     changed = replace(topic, attributes=settings.topic_attributes(topic, changes, is_creation=True))
     if topic is new:
+        if stored != name and not await call.store.regions.are_supported():
+            raise invalid(f"Name Reason: {UPGRADE_REQUIRED}")
         await _save(call, changed)
     elif settings.normalized_attributes(changed) != settings.normalized_attributes(topic):
         raise invalid("Attributes Reason: Topic already exists with different attributes")
@@ -68,17 +72,16 @@ async def _create_topic(call: Call) -> Result:
 
 
 async def _delete_topic(call: Call) -> Result:
-    await call.store.shard.propose(DeleteTopic(call.topic_name("admin")))
+    reference = call.topic_reference("admin")
+    state = await call.store.shard.read()
+    await call.store.shard.propose(DeleteTopic(call.store.locate(state, reference)))
     return None
 
 
 async def _list_topics(call: Call) -> Result:
     state = await call.store.read_for_listing()
-
-    def is_visible(name: str) -> bool:
-        return any(call.request.allows(action, name, TOPIC) for action in ("read", "write", "admin"))
-
-    return call.page("Topics", filter(is_visible, state.topics), lambda name: [("TopicArn", state.topics[name].arn)])
+    names = call.listed_topics(state, "read", "write", "admin")
+    return call.page("Topics", names, lambda name: [("TopicArn", state.topics[name].arn)])
 
 
 async def _get_topic_attributes(call: Call) -> Result:

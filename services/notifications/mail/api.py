@@ -15,7 +15,7 @@ from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.permissions import PUBLIC, WRITE
 from cluster.pipeline.rest import RouteHandler
 from cluster.version import VERSION
-from net.http import HttpError, HttpLimits, Request, Response
+from net.http import HttpError, HttpLimits, Request, Response, json_response
 from net.rpc.response_budget import ResponseBudget
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.pacing import CooperativeYielder
@@ -28,7 +28,6 @@ from services.notifications.mail.routes import (
     READ_COPIES,
     InboxDispatcher,
     MessageReader,
-    json_response,
     number_in,
     query_of,
     received_at,

@@ -1,6 +1,7 @@
 """Parses and decodes the header of a message or MIME part. It accepts any bytes, within fixed limits."""
 
 import re
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from email.errors import HeaderParseError
 from email.header import decode_header
 from email.message import Message
@@ -86,31 +87,24 @@ _CODECS = _codecs_by_label()
 
 
 def choose_codec(data: bytes, charset: str) -> str:
-    """Returns the codec for text in `charset`. If that is unknown or ASCII, it is UTF-8 or else Windows-1252."""
-    if data[:2] in (b"\xff\xfe", b"\xfe\xff") and charset.lower() == "utf-16":
-        return "utf_16"
+    """Returns the codec of a declared charset. Text in ASCII or in an unknown charset is read as UTF-8."""
     label = _LABEL_SUFFIX.sub("", charset[:40]).lower()
-    codec = _CODECS.get(_LABEL_NOISE.sub("", label))
-    is_long = len(data) > HEADER_BYTES_MAX
-    if codec == "utf_7" and is_long:  # Its incremental decoder takes quadratic time.
-        codec = None
-    if codec:
-        return codec
-    try:
-        data.decode()
-    except UnicodeDecodeError as error:
-        is_truncated = is_long and error.reason == "unexpected end of data"
-        if not is_truncated:
-            return "cp1252"
-    return "utf_8"
+    label = _LABEL_NOISE.sub("", label)
+    if label == "utf16" and data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+        return "utf_16"
+    codec = _CODECS.get(label, "utf_8")
+    if codec == "utf_7" and len(data) > HEADER_BYTES_MAX:  # Its incremental decoder takes quadratic time.
+        return "utf_8"
+    return codec
 
 
 def decode_text(data: bytes, charset: str = "") -> str:
     """Decodes a short text, with replacement characters for invalid bytes."""
     try:
-        return valid_text(data.decode(choose_codec(data, charset), "replace"))
+        text = data.decode(choose_codec(data, charset), "replace")
     except RuntimeError:  # The ISO 2022 codecs raise it for some escape sequences.
-        return data.decode("cp1252", "replace")
+        text = data.decode("ascii", "replace")
+    return valid_text(text)
 
 
 def valid_text(text: str) -> str:

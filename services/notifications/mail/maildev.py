@@ -6,19 +6,11 @@ from functools import partial
 
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.rest import RouteHandler
-from net.http import HttpError, Response
+from net.http import HttpError, Response, json_response
 from services.notifications.mail import content
 from services.notifications.mail.headers import decode_words
 from services.notifications.mail.mime import Mail, Part
-from services.notifications.mail.routes import (
-    MessageReader,
-    Routes,
-    StoredMail,
-    json_response,
-    number_in,
-    query_of,
-    received_at,
-)
+from services.notifications.mail.routes import MessageReader, Routes, StoredMail, number_in, query_of, received_at
 from services.notifications.mail.state import Address
 
 FILTERS_MAX = 32

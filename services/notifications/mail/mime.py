@@ -206,9 +206,10 @@ class Mail:
             encoded = data[start : start + SLICE_BYTES]
             is_last = start + SLICE_BYTES >= len(data)
             try:
-                pieces.append(valid_text(decoder.decode(encoded, is_last)))
+                text = decoder.decode(encoded, is_last)
             except (UnicodeError, RuntimeError):  # The ISO 2022 codecs raise them for some escape sequences.
-                pieces.append(encoded.decode("cp1252", "replace"))
+                text = encoded.decode("ascii", "replace")
+            pieces.append(valid_text(text))
             await self.pace(len(encoded) // 8)
         return pieces
 

@@ -170,11 +170,6 @@ def _json_pieces(value: object) -> Iterator[bytes]:
         yield msgspec.json.encode(value)
 
 
-def json_response(value: object) -> Response:
-    """Returns a response with a small JSON document."""
-    return Response(200, msgspec.json.encode(value), "application/json")
-
-
 def query_of(request: HttpRequest) -> dict[str, str]:
     """Returns the last value of each query parameter."""
     return dict(parse_qsl(request.http.query))

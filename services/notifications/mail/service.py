@@ -11,13 +11,14 @@ from cluster.jobs import spawn_job
 from cluster.replica.idle_memory import release_when_idle
 from cluster.replica.shards import Shard
 from cluster.service.sharded import ShardedService
+from cluster.stream.port import PortConnection
 from net.http import Handler, with_origin_check
 from net.http.server import with_local_host_check
 from runtime.tasks import TaskScope
 from services.notifications.mail.api import LIMITS, MailpitApi
 from services.notifications.mail.config import IDLE_LOG_BYTES_MAX, MailSection
 from services.notifications.mail.inbox import Inbox
-from services.notifications.mail.smtp_port import Session, SmtpPort
+from services.notifications.mail.smtp_port import SmtpPort
 from services.notifications.mail.state import EVICTED, InboxState
 
 
@@ -120,7 +121,7 @@ def _live_bytes(shard: Shard[InboxState]) -> int:
     return shard.state.size + shard.state.resource_bytes
 
 
-def _new_session(port: SmtpPort) -> Session:
+def _new_session(port: SmtpPort) -> PortConnection:
     from services.notifications.mail.smtp_session import SmtpSession  # Imported lazily, to keep an idle node small.
 
     return SmtpSession(port)

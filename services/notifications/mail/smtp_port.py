@@ -4,17 +4,16 @@ import asyncio
 import ssl
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Protocol, cast
+from typing import cast
 
 from cluster.pipeline import ClientRequest, Pipeline
 from cluster.pipeline.core import UNKNOWN, FaultSupport, Operation
 from cluster.pipeline.faults.rule import ERROR, FaultKind
 from cluster.pipeline.permissions import WRITE
-from net.http.address import split_address
+from cluster.stream.port import PortConnection, StreamPort
 from net.rpc.response_budget import ResponseBudget
 from runtime import Net
 from runtime.open_files import connection_limit
-from runtime.tasks import wait_for_event
 from services.notifications.mail.inbox import Inbox
 from services.notifications.permissions import INBOX
 
@@ -54,20 +53,15 @@ class SmtpFaultSupport(FaultSupport):
 
 
 class _RejectedConnection(asyncio.Protocol):
+    def __init__(self, reply: str) -> None:
+        self._reply = reply
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport.write(b"421 4.3.2 Too many connections\r\n")  # type: ignore[attr-defined]
+        transport.write(f"{self._reply}\r\n".encode())  # type: ignore[attr-defined]
         transport.close()
 
 
-class Session(Protocol):
-    """The asyncio protocol of a connection."""
-
-    def close_when_idle(self, reason: str, *, finishes_transaction: bool) -> None: ...
-
-    def abort(self) -> None: ...
-
-
-class SmtpPort:
+class SmtpPort(StreamPort[PortConnection]):
     """A listener that stores all mail in the inbox."""
 
     def __init__(
@@ -77,60 +71,35 @@ class SmtpPort:
         pipeline: Pipeline,
         inbox: Inbox,
         budget: ResponseBudget,
-        new_session: Callable[["SmtpPort"], Session],
+        new_session: Callable[["SmtpPort"], PortConnection],
         tls: ssl.SSLContext | None = None,
         *,
         requires_tls: bool = False,
         offers_auth: bool = True,
     ) -> None:
         """Creates the port. With `tls`, it offers STARTTLS."""
-        self._net = net
+        protocol = pipeline.protocol("smtp")
+        super().__init__(net, address, protocol)
         self._new_session = new_session
-        self._address = split_address(address)
         self.pipeline = pipeline
         self.inbox = inbox
         self.budget = budget
         self.tls = tls
         self.requires_tls = requires_tls
         self.offers_auth = offers_auth
-        protocol = pipeline.protocol("smtp")
         protocol.fault_support = SmtpFaultSupport()
         self.operations = {name: protocol.operation(name) for name in (*OTHER_COMMANDS, UNKNOWN)}
         write = WRITE.on(lambda _: None, INBOX)
         self.operations |= {name: protocol.operation(name, write, is_write=name == "DATA") for name in FAULT_CODES}
         self.counts = Counter[str]()
         """The statistics of the port, by their names in Mailpit's API."""
-        self._sessions: dict[Session, None] = {}
-        self._none_left = asyncio.Event()
-        self._server: asyncio.Server | None = None
 
-    async def start(self) -> None:
-        self._server = await self._net.listen(self._accept, *self._address)
-
-    def _accept(self) -> asyncio.Protocol:
-        if len(self._sessions) >= connection_limit(CONNECTIONS_MAX):
-            return _RejectedConnection()
+    def accept(self) -> asyncio.Protocol:
+        if len(self.connections) >= connection_limit(CONNECTIONS_MAX):
+            return _RejectedConnection("421 4.3.2 Too many connections")
+        injector = self.pipeline.fault_injector
+        if injector is not None and injector.refuses_connection("smtp"):
+            return _RejectedConnection(FAULT_REPLIES["421"])
         session = self._new_session(self)
-        self._sessions[session] = None
-        self._none_left.clear()
+        self.connections[session] = None
         return cast(asyncio.Protocol, session)
-
-    def on_disconnected(self, session: Session) -> None:
-        self._sessions.pop(session, None)
-        if not self._sessions:
-            self._none_left.set()
-
-    def drain_connections(self, reason: str) -> None:
-        for session in tuple(self._sessions):
-            session.close_when_idle("This node has lost its quorum", finishes_transaction=False)
-
-    async def stop(self, within_s: float) -> None:
-        if self._server is None:
-            return
-        self._server.close()
-        self._server = None
-        for session in tuple(self._sessions):
-            session.close_when_idle("This node is shutting down", finishes_transaction=True)
-        if self._sessions and not await wait_for_event(self._none_left, within_s):
-            for session in tuple(self._sessions):
-                session.abort()

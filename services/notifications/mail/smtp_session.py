@@ -17,7 +17,7 @@ from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session, TL
 from cluster.pipeline import AccessDenied, ClientRequest
 from cluster.pipeline.caller import DenialReason
 from cluster.pipeline.core import UNKNOWN
-from cluster.pipeline.faults.rule import DELAY, DELAY_RESPONSE, DROP_REQUEST, ERROR
+from cluster.pipeline.faults.effects import InjectedDrop, InjectedError, inject
 from cluster.pipeline.outcomes import CANCELLED, DENIED, FAILED, OK, REJECTED
 from cluster.replica import ReplicaError
 from net.http.address import join_address
@@ -74,6 +74,7 @@ class SmtpSession(SMTP):
     # Some clients compare these challenges.
     AuthLoginUsernameChallenge = "Username:"
     AuthLoginPasswordChallenge = "Password:"
+    is_internal = False
     session: Session
     envelope: Envelope
     transport: asyncio.Transport | None
@@ -108,12 +109,15 @@ class SmtpSession(SMTP):
         """The bytes of message data that are charged to the memory budget."""
         self._has_eof = False
         """Whether the client has half-closed a connection without TLS."""
+        self._closed: asyncio.Future[None] = self.loop.create_future()
         self._smtp_methods = {name: self._as_request(name, method) for name, method in self._smtp_methods.items()}
 
     # The connection
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._port.on_disconnected(self)
+        self._port.remove_connection(self)
+        if not self._closed.done():
+            self._closed.set_result(None)
         super().connection_lost(error)
         # A cancelled task keeps its frames, which hold the message and this session. The library can cancel it again.
         self._handler_coroutine = cast("asyncio.Task[None]", self.loop.create_future())
@@ -125,11 +129,18 @@ class SmtpSession(SMTP):
         self._has_eof = True
         return asyncio.StreamReaderProtocol.eof_received(self)
 
-    def close_when_idle(self, reason: str, *, finishes_transaction: bool) -> None:
-        """Closes the connection with status 421 after the current command, or after the current mail transaction."""
-        self._close_reason = reason
-        self._finishes_transaction = finishes_transaction
+    def drain(self) -> None:
+        """Closes the connection with status 421 after the current command."""
+        self._close_reason = "This node has lost its quorum"
+        self._finishes_transaction = False
         self._close_if_idle()
+
+    def shut_down(self) -> asyncio.Future[None]:
+        """Closes the connection with status 421 after the current mail transaction."""
+        self._close_reason = "This node is shutting down"
+        self._finishes_transaction = True
+        self._close_if_idle()
+        return self._closed
 
     def _close_if_idle(self) -> None:
         if not self._close_reason or self._request is not None or self.transport is None:
@@ -257,11 +268,6 @@ class SmtpSession(SMTP):
         pipeline = self._port.pipeline
         assert request is not None, "the library calls its hooks during a command"
         assert self.transport is not None, "the loss of the connection cancels the command"
-
-        async def authorize_and_execute() -> str:
-            request.admit_again()
-            return await execute()
-
         try:
             for address in addresses:
                 request.add_resource(address)
@@ -273,21 +279,19 @@ class SmtpSession(SMTP):
                 fault = await pipeline.fault_injector.choose(request)
             if fault is None:
                 return await execute()
-            if fault.kind == ERROR:
-                return FAULT_REPLIES[fault.code]
-            if fault.kind == DELAY:
-                return await fault.run_late(authorize_and_execute, self._held_bytes)
+            return await inject(request, fault, execute, self._record_reply, self._held_bytes)
+        except InjectedError as error:
+            return FAULT_REPLIES[error.code]
+        except InjectedDrop:
+            self._close()
+            return self._reply
         except AccessDenied as denial:
             code = 550 if denial.reason is DenialReason.MISSING_GRANT else 530
             return f"{code} 5.7.0 {str(denial).capitalize()}"
-        if fault.kind != DROP_REQUEST:
-            self._reply = await execute()
-            fault.is_applied = self._reply.startswith("2")
-        if fault.kind == DELAY_RESPONSE:
-            await fault.wait()
-        else:
-            self._close()
-        return self._reply
+
+    def _record_reply(self, reply: str) -> bool:
+        self._reply = reply
+        return reply.startswith("2")
 
     # Authentication
 

@@ -13,17 +13,12 @@
 Invariant: every chunk belongs to exactly one entry or unfinished upload, and an entry has all of its chunks.
 """
 
-from typing import TypeVar
-
 from msgspec import Struct
-from msgspec.msgpack import decode, encode
 
 from cluster.replica import Command, CommandRefused
+from cluster.replica.record_format import decode_record, encode_record
 from cluster.replica.record_state import RecordEngine, RecordState
 
-T = TypeVar("T")
-
-FORMAT_VERSION = b"\x01"
 ENTRY = b"e"
 SUMMARY = b"s"
 TEXT = b"t"
@@ -83,18 +78,6 @@ class Resource(Struct, frozen=True, gc=False):
 
     created_ms: int
     size: int
-
-
-def encode_record(value: object) -> bytes:
-    """Encodes a stored value, with the format version first."""
-    return FORMAT_VERSION + encode(value)
-
-
-def decode_record(data: bytes | None, kind: type[T]) -> T:
-    """Decodes a stored value. Raises ValueError if it is missing or has another format version."""
-    if data is None or data[:1] != FORMAT_VERSION:
-        raise ValueError("a record of the inbox is missing or has an unknown format version")
-    return decode(memoryview(data)[1:], type=kind)
 
 
 def chunk_key(upload: bytes, number: int) -> bytes:

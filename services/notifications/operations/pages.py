@@ -15,5 +15,6 @@ PAGES = ServicePages(
     ),
     added_query="&peek=true",  # Without it, a request marks the message as read.
     port="mail",
+    closed_to_readers=("topics",),
     kind=INBOX,
 )

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager, closing
 from functools import partial
 from hashlib import sha256
 from urllib.parse import urlencode
+from xml.etree.ElementTree import Element, fromstring
 
 from cluster.clients.objects import S3Client, S3Failure
 from cluster.clients.objects.environment import create_http_client, s3_client
@@ -20,6 +21,12 @@ from services.notifications.sns.records import Subscription, Topic
 
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9_-]{1,256}|[A-Za-z0-9_-]{1,251}\.fifo")
 _ARN = re.compile(rb"Arn>(arn:[^<>]{1,512})<")
+_DEFAULTS = settings.TOPIC_DEFAULTS | {
+    "ContentBasedDeduplication": "false",
+    "FilterPolicyScope": "MessageAttributes",
+    "RawMessageDelivery": "false",
+}
+"""The attributes that an empty value does not remove."""
 _ATTRIBUTES_DIFFER = "already exists with different attributes"
 
 
@@ -119,16 +126,93 @@ async def _subscribe(client: S3Client, topic_arn: str, subscription: QueueSubscr
         filters_body = attributes.get("FilterPolicyScope") == "MessageBody"
         set_first = "FilterPolicyScope" if filters_body else "FilterPolicy"
         for name in sorted(attributes, key=lambda key: key != set_first):
-            change = {"AttributeName": name, "AttributeValue": attributes[name]}
+            change = _change(name, attributes[name])
             await _call(client, "SetSubscriptionAttributes", {}, SubscriptionArn=arn, **change)
 
 
 async def _call(client: S3Client, action: str, attributes: Mapping[str, str], /, **parameters: str) -> str:
     """Sends an idempotent request, and returns the ARN in the response or an empty string. Raises S3Failure."""
+    match = _ARN.search(await _send(client, action, attributes, parameters))
+    return match[1].decode() if match else ""
+
+
+async def _send(client: S3Client, action: str, attributes: Mapping[str, str], parameters: dict[str, str]) -> bytes:
     for number, (name, value) in enumerate(attributes.items(), 1):
         parameters |= {f"Attributes.entry.{number}.key": name, f"Attributes.entry.{number}.value": value}
     body = urlencode({"Action": action, "Version": "2010-03-31", **parameters}).encode()
     headers = {"content-type": "application/x-www-form-urlencoded", "x-amz-content-sha256": sha256(body).hexdigest()}
     response = await client("POST", headers=headers, body=body, service="sns")
-    match = _ARN.search(response.body)
-    return match[1].decode() if match else ""
+    return bytes(response.body)
+
+
+async def revert(
+    directory: ClusterDirectory, variables: Mapping[str, str], old: Resource, new: SnsTopic | None
+) -> None:
+    """Ends a topic's attributes, its subscriptions and their attributes."""
+    assert isinstance(old, SnsTopic)
+    with closing(create_http_client(variables, EventLoopNet())) as http:
+        sns_variables = {**variables, "AWS_ENDPOINT_URL": variables["AWS_ENDPOINT_URL_SNS"]}
+        client = s3_client(sns_variables, http, SystemClock())
+        try:
+            for topic in await _list(client, "ListTopics"):
+                arn = topic.findtext("{*}TopicArn", "")
+                if arn.endswith(f":{old.name}"):
+                    await _revert_topic(client, arn, old, new or SnsTopic(old.name))
+        except S3Failure as failure:
+            raise OperatorError(str(failure)) from failure
+
+
+async def _revert_topic(client: S3Client, arn: str, old: SnsTopic, new: SnsTopic) -> None:
+    await _revert_attributes(client, "Topic", arn, old.attributes, new.attributes)
+    declared = {_queue_arn(arn, each): each for each in old.queue_subscriptions}
+    kept = {each.queue: each for each in new.queue_subscriptions}
+    for entry in await _list(client, "ListSubscriptionsByTopic", TopicArn=arn):
+        subscription = declared.get(entry.findtext("{*}Endpoint", ""))
+        subscription_arn = entry.findtext("{*}SubscriptionArn", "")
+        if subscription is None:
+            continue
+        if subscription.queue in kept:
+            attributes = kept[subscription.queue].attributes
+            await _revert_attributes(client, "Subscription", subscription_arn, subscription.attributes, attributes)
+        else:
+            await _call(client, "Unsubscribe", {}, SubscriptionArn=subscription_arn)
+
+
+async def _revert_attributes(
+    client: S3Client, kind: str, arn: str, old: Mapping[str, object], new: Mapping[str, object]
+) -> None:
+    """Reverts the attributes of a `Topic` or a `Subscription`."""
+    identity = {f"{kind}Arn": arn}
+    response = await _query(client, f"Get{kind}Attributes", identity)
+    current = {each.findtext("{*}key"): each.findtext("{*}value", "") for each in response.iterfind(".//{*}entry")}
+    # In sorted order, a nested FilterPolicy is removed before the FilterPolicyScope that it needs.
+    for name, value in sorted(_texts(old).items()):
+        if name in new or name == "FifoTopic" or name not in current:
+            continue
+        # SNS completes a delivery policy with its defaults, so that policy cannot be compared.
+        if name != "DeliveryPolicy" and current[name].lower() != value.lower():
+            continue
+        if name == "FilterPolicyScope" and "FilterPolicy" in new:  # The old policy may need the old scope.
+            policy = _texts(new)["FilterPolicy"]
+            await _call(client, "SetSubscriptionAttributes", {}, **identity, **_change("FilterPolicy", policy))
+        await _call(client, f"Set{kind}Attributes", {}, **identity, **_change(name, _DEFAULTS.get(name, "")))
+
+
+def _change(name: str, value: str) -> dict[str, str]:
+    return {"AttributeName": name, "AttributeValue": value}
+
+
+async def _list(client: S3Client, action: str, **parameters: str) -> list[Element]:
+    """Returns the members of all pages of a list."""
+    members: list[Element] = []
+    while True:
+        response = await _query(client, action, parameters)
+        members += response.iterfind(".//{*}member")
+        token = response.findtext(".//{*}NextToken")
+        if not token:
+            return members
+        parameters["NextToken"] = token
+
+
+async def _query(client: S3Client, action: str, parameters: dict[str, str]) -> Element:
+    return fromstring(await _send(client, action, {}, parameters))  # noqa: S314 - the cluster's own response

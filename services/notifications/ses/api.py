@@ -27,7 +27,7 @@ from services.notifications.ses.faults import SesFaultSupport
 from services.notifications.ses.message import Mail, Origin, compose, raw_mail
 from services.notifications.ses.resources import ResourceOperations, Route
 from services.notifications.ses.state import ResourceStore
-from services.notifications.ses.templates import Renderer, insert_unsubscribe_url
+from services.notifications.ses.templates import Renderer, check_inline_template, insert_unsubscribe_url
 
 _V2 = Envelope(AwsProtocol.REST_JSON)
 LARGE_REQUESTS_MAX = 4
@@ -224,6 +224,7 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
 
     async def _template_parts(self, template: shapes.Template) -> list[str]:
         if template.template_content is not None:
+            check_inline_template(template.template_content.parts)
             return template.template_content.parts
         name = template.template_name or template.template_arn.rpartition("/")[2]
         if not name:

@@ -6,14 +6,13 @@ Statistics count the recipients of the SES messages that are in the inbox, so de
 from base64 import b64encode
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any, NamedTuple
 
 from services.notifications.mail.inbox import Inbox, is_from_ses
 from services.notifications.ses import shapes
-from services.notifications.ses.state import ResourceStore, UpgradeInProgress, not_found
+from services.notifications.ses.state import ResourceStore, not_found
 
 PAGE_ITEMS_MAX = 1000
 _QUOTA = {"Max24HourSend": 1e9, "MaxSendRate": 1e4}
@@ -122,8 +121,7 @@ class ResourceOperations:
     # Identities
 
     async def _add_identity(self, name: str) -> None:
-        with suppress(UpgradeInProgress):  # Release 0.5 accepts the request without storing the identity.
-            await self._store.put("identity", name, [], "any")
+        await self._store.put("identity", name, [], "any")
 
     async def _verify_email(self, shape: shapes.VerifyEmail) -> None:
         await self._add_identity(shape.email_address)

@@ -1,24 +1,18 @@
 """SES's templates and identities. They are records of the inbox's Raft group."""
 
-from collections.abc import Awaitable, Callable
 from typing import Literal, TypeAlias
 
-from cluster.replica import Command, CommandRefused, Overloaded
+from cluster.replica import Command, CommandRefused
+from cluster.replica.record_format import decode_record, encode_record
 from services.notifications.mail.inbox import DiskFull, Inbox
-from services.notifications.mail.state import RESOURCE, InboxState, Resource, decode_record, encode_record
+from services.notifications.mail.state import RESOURCE, InboxState, Resource
 
-SES_RESOURCES = "ses-resources"
-"""The feature of the releases that apply these commands."""
 RESOURCES_BYTES_MAX = 32 << 20
 RESOURCE_BYTES_MIN = 1 << 10
 """The size that even the smallest resource counts, which limits their number."""
 
 Kind: TypeAlias = Literal["template", "identity"]
 Precondition: TypeAlias = Literal["absent", "present", "any"]
-
-
-class UpgradeInProgress(Overloaded):
-    """A resource was not changed, because a member of an older release would not apply the change."""
 
 
 def _key(kind: Kind, name: str) -> bytes:
@@ -77,19 +71,16 @@ def not_found(kind: Kind, name: str) -> CommandRefused:
 class ResourceStore:
     """Reads and changes the resources. The methods raise CommandRefused or ReplicaError."""
 
-    def __init__(self, inbox: Inbox, is_supported: Callable[[str], Awaitable[bool]]) -> None:
+    def __init__(self, inbox: Inbox) -> None:
         self._inbox = inbox
-        self._is_supported = is_supported
 
     async def put(self, kind: Kind, name: str, parts: list[str], precondition: Precondition) -> None:
-        await self._require_support()
         if reason := self._inbox.reject_reason():
             raise DiskFull(reason)
         now_ms = int(self._inbox.clock.wall_s() * 1000)
         await self._inbox.shard.propose(PutResource(kind, name, parts, now_ms, precondition))
 
     async def delete(self, kind: Kind, name: str) -> bool:
-        await self._require_support()
         return await self._inbox.shard.propose(DeleteResource(kind, name))
 
     async def get(self, kind: Kind, name: str) -> list[str]:
@@ -109,7 +100,3 @@ class ResourceStore:
             if key.startswith(prefix):
                 times_ms[key.removeprefix(prefix).decode()] = resource.created_ms
         return times_ms
-
-    async def _require_support(self) -> None:
-        if not await self._is_supported(SES_RESOURCES):
-            raise UpgradeInProgress("Templates and identities can be changed once all members have been upgraded.")

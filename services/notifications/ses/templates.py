@@ -22,6 +22,7 @@ MEMORY_BYTES_MAX = 256 << 20
 UNSUBSCRIBE_NAME = "amazonSESUnsubscribeUrl"
 UNSUBSCRIBE_URL = "https://unsubscribe.invalid/"
 _PLACEHOLDER = re.compile(r"\{\{(\{[^{}]{1,200}\}|[^{}]{1,200})\}\}")
+_BLOCK_OR_PARTIAL = re.compile(r"(?<!\\)\{\{~?[#^>]")
 _PROGRAM = __file__.removesuffix("templates.py") + "handlebars_process.py"
 
 
@@ -85,6 +86,12 @@ class Renderer:
             with suppress(ProcessLookupError):
                 self._process.kill()
             await self._process.communicate()
+
+
+def check_inline_template(parts: list[str]) -> None:
+    """Rejects what SES supports only in a stored template."""
+    if any(map(_BLOCK_OR_PARTIAL.search, parts)):
+        raise ValueError("TemplateContent supports only simple substitutions. Use a stored template for blocks.")
 
 
 def insert_unsubscribe_url(body: Body) -> None:

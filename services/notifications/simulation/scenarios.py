@@ -12,7 +12,7 @@ from cluster.replica.shards import Shard
 from lab.sim.cluster import SimCluster
 from lab.sim.faults.schedule import inject_swarm_faults
 from lab.sim.histories import HistoryCollection
-from lab.sim.scenario_config import GuaranteeViolation, InvariantViolation, Patch, ScenarioConfig, liveness_deadline
+from lab.sim.scenario_config import GuaranteeViolation, Patch, ScenarioConfig, liveness_deadline
 from net.s3.signature import Credentials
 from runtime import Runtime
 from runtime.sim import SimHost, SimLimits, SwarmOptions, World
@@ -122,8 +122,7 @@ async def run_scenario(
         await world.host("auditor").boot(partial(cluster.run_client, workload.audit))
         delete_mail = partial(cluster.run_client, lambda client: client.delete_all("simulated", (), ()))
         await world.host("auditor").boot(delete_mail)
-    if cluster.broken:
-        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    cluster.verify_invariants()
     for _ in range(CLEAN_UP_S_MAX):
         await asyncio.sleep(1)
         if not cluster.has_stored_messages():

@@ -18,7 +18,7 @@ from prometheus_client import Counter
 from cluster.delivery import DeliveryFailed, TargetSender
 from cluster.jobs import run_job
 from cluster.replica.batching import BATCH_BYTES_MAX
-from runtime.clock_offset import wait_until_delivered
+from runtime.clock_offset import Unfinished, wait_until_delivered
 from runtime.tasks import TaskScope
 from services.notifications.sns.commands import Attempt, RecordAttempts
 from services.notifications.sns.delivery_policy import DeliveryPolicy
@@ -56,11 +56,14 @@ class Dispatcher:
         public_url: str,
         results: Counter,
         repeat_delivery: RepeatDelivery,
+        *,
+        holds_http: bool = False,
     ) -> None:
         """Creates the dispatcher of one term. `results` counts attempts by their label `result`."""
         self._store = store
         self._state = store.shard.state
         self._results = results
+        self._holds_http = holds_http
         self._retries = Retries(store.random)
         self._sender = MessageSender(store, sender, self._retries, public_url, repeat_delivery)
         self._wakeups = Wakeups(store.now_ms)
@@ -90,12 +93,16 @@ class Dispatcher:
             state.on_change = lambda _: None
             self._store.forget_signatures()
 
-    async def catch_up(self) -> None:
+    async def catch_up(self) -> Unfinished:
         """Starts the retries that are due after an advance of the clock, and waits for a limited time for results."""
         for subscription_id, backlog in self._state.backlogs.items():
             if backlog.pending:
                 self._wakeups.wake(subscription_id)
-        await wait_until_delivered(lambda: self._wakeups.is_idle and not self._active)
+        await wait_until_delivered(self._is_idle)
+        return Unfinished(pending=[] if self._is_idle() else ["SNS messages"])
+
+    def _is_idle(self) -> bool:
+        return self._wakeups.is_idle and not self._active
 
     async def _drain(self, subscription_id: str) -> None:
         """Sends one batch at a time, except to an HTTP endpoint, where a slow request must not delay the others.
@@ -163,6 +170,8 @@ class Dispatcher:
         self, subscription: Subscription, policy: DeliveryPolicy, in_flight: Collection[int], batch_messages: int
     ) -> list[Delivery]:
         """Returns the due deliveries whose sequences are not `in_flight`. Requests a wakeup for later ones."""
+        if self._holds_http and subscription.is_http:
+            return []
         now_ms = self._store.now_ms()
         if any(predecessor in self._state.subscriptions for predecessor in subscription.predecessors):
             self._wakeups.wake_at(subscription.id, now_ms + PREDECESSOR_POLL_MS)

@@ -3,10 +3,11 @@
 from functools import partial
 from typing import TYPE_CHECKING
 
+from cluster.aws.regions import plain_name
 from cluster.delivery import QueueTarget
 from cluster.delivery.permissions import may_send
 from services.notifications.permissions import INBOX, TOPIC
-from services.notifications.sns.records import Subscriber, Subscription, arn_resource
+from services.notifications.sns.records import Subscriber, Subscription
 
 if TYPE_CHECKING:
     from cluster.users.access import AccessControl, Principal
@@ -16,7 +17,7 @@ def may_read(access: "AccessControl | None", subscription: Subscription, stored:
     """Returns whether a stored user still exists and may read the topic. None stands for the root key."""
     if access is None or stored is None:
         return True
-    return _principal(access, stored).allows("read", subscription.topic, TOPIC)
+    return _principal(access, stored).allows("read", plain_name(subscription.topic), TOPIC)
 
 
 def delivery_denial(
@@ -67,12 +68,12 @@ def user_denial(
     if is_dead_letter:
         queue = subscription.dead_letter_queue
     elif subscription.protocol == "sqs":
-        queue = arn_resource(subscription.endpoint)
+        queue = subscription.queue
     allows = principal.authorize if audits else principal.allows
-    if not allows("read", subscription.topic, TOPIC):
-        return f"user {stored.name} may not read topic {subscription.topic}"
+    if not allows("read", plain_name(subscription.topic), TOPIC):
+        return f"user {stored.name} may not read topic {plain_name(subscription.topic)}"
     if queue and not may_send(access, principal, QueueTarget(queue), audits=audits):
-        return f"user {stored.name} may not write to queue {queue}"
+        return f"user {stored.name} may not write to queue {plain_name(queue)}"
     goes_to_inbox = not queue and not subscription.is_http
     if goes_to_inbox and not allows("write", None, INBOX):
         return f"user {stored.name} may not write to the inbox"

@@ -4,6 +4,7 @@ from typing import Any, Literal, TypeAlias
 
 from msgspec import Raw, Struct, json
 
+from cluster.aws.regions import arn_region, plain_name, qualify
 from cluster.aws.sts import ACCOUNT_ID
 from net.http.url import split_credentials
 from runtime import Randomness
@@ -23,6 +24,7 @@ class Topic(Struct, frozen=True, omit_defaults=True):
     """A topic, without its subscriptions."""
 
     name: str
+    """The stored name, which may include the region. See `cluster.aws.regions`."""
     region: str
     id: str
     """Distinguishes the topic from an earlier one with the same name."""
@@ -36,7 +38,7 @@ class Topic(Struct, frozen=True, omit_defaults=True):
 
     @property
     def arn(self) -> str:
-        return f"arn:aws:sns:{self.region}:{ACCOUNT_ID}:{self.name}"
+        return f"arn:aws:sns:{self.region}:{ACCOUNT_ID}:{plain_name(self.name)}"
 
     @property
     def is_fifo(self) -> bool:
@@ -81,6 +83,10 @@ class Subscription(Struct, frozen=True, omit_defaults=True):
     is_authenticated: bool = False
     """Whether only a signed request can unsubscribe an endpoint that needed a confirmation."""
     revision: int = 0
+    qualified_topic: str = ""
+    """The stored name of the topic, if that includes the region."""
+    has_regional_queues: bool = False
+    """Whether the regions in the ARNs of its queues apply. A subscription of release 0.6 keeps the queues it had."""
 
     @property
     def arn(self) -> str:
@@ -88,12 +94,27 @@ class Subscription(Struct, frozen=True, omit_defaults=True):
 
     @property
     def topic(self) -> str:
-        return arn_resource(self.topic_arn)
+        """The stored name of the topic."""
+        return self.qualified_topic or arn_resource(self.topic_arn)
+
+    @property
+    def queue(self) -> str:
+        """The reference to the queue of an SQS subscription."""
+        return self._queue_reference(self.endpoint)
+
+    def _queue_reference(self, arn: str) -> str:
+        region = arn_region(arn) if self.has_regional_queues else ""
+        return qualify(region, arn_resource(arn))
 
     @property
     def destination(self) -> tuple[str, str]:
-        """The protocol and the endpoint, which are unique in a topic. A queue has an ARN in every region."""
-        return self.protocol, arn_resource(self.endpoint) if self.protocol == "sqs" else self.endpoint
+        """The protocol and the endpoint, which are unique in a topic."""
+        return self.protocol, self.queue if self.protocol == "sqs" else self.endpoint
+
+    def has_same_destination(self, other: "Subscription") -> bool:
+        """Compares the destinations, also if only one of the two has regional queues."""
+        has_same_endpoint = (self.protocol, self.endpoint) == (other.protocol, other.endpoint)
+        return has_same_endpoint or self.destination == other.destination
 
     @property
     def is_http(self) -> bool:
@@ -105,12 +126,12 @@ class Subscription(Struct, frozen=True, omit_defaults=True):
 
     @property
     def dead_letter_queue(self) -> str:
-        """The name of the queue in the redrive policy, or an empty string."""
+        """The reference to the queue in the redrive policy, or an empty string."""
         policy = self.attributes.get("RedrivePolicy")
         if not policy:
             return ""
         encoded_arn = json.decode(policy, type=_RedrivePolicy).arn
-        return arn_resource(json.decode(encoded_arn, type=str))
+        return self._queue_reference(json.decode(encoded_arn, type=str))
 
     @property
     def shown_endpoint(self) -> str:

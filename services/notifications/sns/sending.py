@@ -10,13 +10,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import NamedTuple, TypeAlias, TypeVar
 
+from cluster.aws.regions import plain_name
 from cluster.delivery import DeliveryFailed, HttpTarget, TargetSender
 from net.http.url import split_credentials
 from net.rpc.response_budget import SMALL_RESPONSE_BYTES, ResponseBudget
 from runtime.pacing import CooperativeYielder
 from services.notifications.sns.commands import RecordAttempts
 from services.notifications.sns.grants import delivery_denial
-from services.notifications.sns.records import Delivery, Message, Subscription, arn_resource
+from services.notifications.sns.records import Delivery, Message, Subscription
 from services.notifications.sns.rendering import Rendering
 from services.notifications.sns.retrying import Retries, is_reported
 from services.notifications.sns.store import TopicStore, message_size
@@ -42,6 +43,8 @@ RENDERED_BYTES_PER_US = 200
 INBOX_WRITES_MAX = 8
 HTTP_TIMEOUT_S = 15.0
 QUEUE_TIMEOUT_S = 5.0
+QUEUE_TIMEOUT_S_MAX = 40.0
+"""The timeout doubles each time it expires. A slow broker would otherwise store every attempt, and acknowledge none."""
 USERS_RETRY_S = 5.0
 
 
@@ -126,12 +129,12 @@ class MessageSender:
                 if outcome is not None:
                     outcomes.append(outcome)
             return outcomes
-        send = partial(self.send_to_queue, subscription, arn_resource(subscription.endpoint))
+        send = partial(self.send_to_queue, subscription, subscription.queue)
         sent, failure = await send(due, bytes_max)
         if failure is None and not subscription.topic.endswith(".fifo"):
             for delivery in sent:
                 send_again = partial(send, [delivery], bytes_max=0)
-                await self._repeat_delivery(subscription.topic, send_again)
+                await self._repeat_delivery(plain_name(subscription.topic), send_again)
         return [Outcome(delivery, failure) for delivery in sent]
 
     async def send_to_queue(
@@ -139,6 +142,8 @@ class MessageSender:
     ) -> tuple[list[Delivery], DeliveryFailed | None]:
         """Sends a prefix of `due` until the queue accepts or permanently rejects it. Returns it, and the rejection."""
         rendering = await self._rendering(subscription)
+        loop = asyncio.get_running_loop()
+        timeout_s = QUEUE_TIMEOUT_S
         failures = 0
         while True:
             if denial := await self._denial(subscription, is_dead_letter=is_dead_letter):
@@ -146,9 +151,12 @@ class MessageSender:
             if self._is_replaced(subscription, queue, is_dead_letter=is_dead_letter):
                 reason = "the dead-letter queue was replaced"
                 return due, DeliveryFailed(reason, retryable=False, is_target_missing=True)
-            due, error = await self._request(rendering, queue, due, bytes_max, is_dead_letter=is_dead_letter)
+            deadline_s = loop.time() + timeout_s
+            due, error = await self._request(rendering, queue, due, bytes_max, timeout_s, is_dead_letter=is_dead_letter)
             if error is None:
                 return due, None
+            if loop.time() >= deadline_s:
+                timeout_s = min(2 * timeout_s, QUEUE_TIMEOUT_S_MAX)
             # The broker rejects a whole batch if one message is invalid, or if the queue has no room for all.
             has_invalid_message = not error.retryable and not error.is_target_missing
             if len(due) > 1 and (has_invalid_message or error.is_target_full):
@@ -167,7 +175,14 @@ class MessageSender:
             due = due[:1]  # Otherwise each retry would render and sign the whole batch.
 
     async def _request(
-        self, rendering: Rendering, queue: str, due: list[Delivery], bytes_max: int, *, is_dead_letter: bool
+        self,
+        rendering: Rendering,
+        queue: str,
+        due: list[Delivery],
+        bytes_max: int,
+        timeout_s: float,
+        *,
+        is_dead_letter: bool,
     ) -> tuple[list[Delivery], DeliveryFailed | None]:
         """Sends one request to the brokers. Returns its deliveries, and its failure."""
 
@@ -185,7 +200,7 @@ class MessageSender:
         size = QUEUE_REQUEST_BYTES + sum(item.size for item in items)
         self._budget.charge(size)
         try:
-            await self._sender.send_to_sqs(queue, messages, QUEUE_TIMEOUT_S)
+            await self._sender.send_to_sqs(queue, messages, timeout_s)
         except DeliveryFailed as error:
             return sent, _detached(error)
         finally:
@@ -279,7 +294,7 @@ class MessageSender:
         try:
             failure = await send()
             if failure is None:
-                await self._repeat_delivery(subscription.topic, send)
+                await self._repeat_delivery(plain_name(subscription.topic), send)
         finally:
             self._budget.release(request.size)
         return Outcome(request.delivery, failure, request.is_notification)

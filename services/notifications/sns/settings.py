@@ -9,12 +9,7 @@ import msgspec
 from cluster.aws.sts import ACCOUNT_ID
 from services.notifications.sns.delivery_policy import check_subscription_policy, check_topic_policy
 from services.notifications.sns.filter_policy import JSON_DEPTH_MAX, FilterPolicy
-from services.notifications.sns.records import (
-    MESSAGE_BYTES_MAX,
-    Subscription,
-    Topic,
-    arn_resource,
-)
+from services.notifications.sns.records import MESSAGE_BYTES_MAX, Subscription, Topic, arn_resource
 from structures.json_depth import exceeds_depth
 from structures.json_values import decode_json_object
 
@@ -32,7 +27,7 @@ _TOPIC_CHOICES = {
     "ContentBasedDeduplication": _BOOLEAN,
     "FifoThroughputScope": ("Topic", "MessageGroup"),
 }
-_TOPIC_DEFAULTS = {
+TOPIC_DEFAULTS = {
     "DisplayName": "",
     "SignatureVersion": "1",
     "TracingConfig": "PassThrough",
@@ -160,7 +155,7 @@ def normalized_attributes(owner: Topic | Subscription) -> dict[str, str | bytes]
     """Returns the attributes in a form that does not depend on defaults, or on a policy's white space and key order."""
     attributes = owner.attributes
     if isinstance(owner, Topic):
-        attributes = _TOPIC_DEFAULTS | {"Policy": access_policy(owner)} | attributes
+        attributes = TOPIC_DEFAULTS | {"Policy": access_policy(owner)} | attributes
     normalized: dict[str, str | bytes] = {}
     for name, value in attributes.items():
         if name in _UNSUPPORTED_POLICIES:

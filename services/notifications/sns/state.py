@@ -20,10 +20,11 @@ from collections.abc import Callable, Iterator
 from typing import TypeAlias, TypeVar
 
 from msgspec import Struct
-from msgspec.msgpack import decode, encode
+from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from cluster.replica import CommandRefused
+from cluster.replica.record_format import decode_record, encode_record
 from cluster.replica.record_state import RecordEngine, RecordState
 from services.notifications.sns.delivery_policy import (
     EFFECTIVE_POLICY_BYTES_MAX,
@@ -36,7 +37,6 @@ from services.notifications.sns.records import Delivery, Message, Resource, Subs
 T = TypeVar("T")
 _Definition: TypeAlias = Topic | Subscription | Resource
 
-FORMAT_VERSION = b"\x01"
 TOPIC = b"t"
 SUBSCRIPTION = b"s"
 MESSAGE = b"m"
@@ -68,12 +68,6 @@ class Backlog(Struct, array_like=True, gc=False):
     """A lower bound of the retries' due times. It is at least 1, because first attempts are stored under 0."""
     discarded: int = 0
     error: str = ""
-
-
-def _decode(data: bytes, kind: type[T]) -> T:
-    if data[:1] != FORMAT_VERSION:
-        raise ValueError(f"an SNS record has the unknown format version {data[:1].hex()}")
-    return decode(memoryview(data)[1:], type=kind)
 
 
 def _size(record: _Definition | None) -> int:
@@ -131,11 +125,11 @@ class SnsState(RecordState):
         self._definition_bytes = self._share_bytes.total()
 
     def _load_all(self, prefix: bytes, kind: type[T]) -> dict[str, T]:
-        return {key[1:].decode(): _decode(value, kind) for key, value in self.scan(prefix, prefix + b"\xff")}
+        return {key[1:].decode(): decode_record(value, kind) for key, value in self.scan(prefix, prefix + b"\xff")}
 
     def load(self, key: bytes, kind: type[T]) -> T | None:
         data = self.get(key)
-        return None if data is None else _decode(data, kind)
+        return None if data is None else decode_record(data, kind)
 
     @property
     def pending_deliveries(self) -> int:
@@ -144,6 +138,11 @@ class SnsState(RecordState):
     def live_bytes(self) -> int:
         """Returns the approximate size of the records."""
         return self.count(MESSAGE_BYTES) + self._definition_bytes + DELIVERY_BYTES * self.pending_deliveries
+
+    def region_of(self, name: str) -> str | None:
+        """Returns the region of the topic with a stored name, or None."""
+        topic = self.topics.get(name)
+        return None if topic is None else topic.region
 
     def require_topic(self, name: str) -> Topic:
         """Returns a topic. Raises CommandRefused if it does not exist."""
@@ -168,7 +167,7 @@ class SnsState(RecordState):
         start = _delivery_key(subscription_id, due_ms=0, sequence=first)
         end = _delivery_key(subscription_id, due_ms=1, sequence=0)
         rows = self.scan(start, end)
-        return (_decode(value, Delivery) for _, value in rows)
+        return (decode_record(value, Delivery) for _, value in rows)
 
     def retries(self, subscription_id: str) -> Iterator[Delivery]:
         """Returns the deliveries that have a failed attempt, in the order of their due times."""
@@ -176,12 +175,12 @@ class SnsState(RecordState):
         start = _delivery_key(subscription_id, due_ms=first_ms, sequence=0)
         end = DELIVERY + subscription_id.encode() + b"\xff"
         rows = self.scan(start, end)
-        return (_decode(value, Delivery) for _, value in rows)
+        return (decode_record(value, Delivery) for _, value in rows)
 
     # For commands
 
     def save(self, key: bytes, value: object) -> None:
-        self.put(key, FORMAT_VERSION + encode(value))
+        self.put(key, encode_record(value))
 
     def resize(self, old: _Definition | None, new: _Definition | None) -> None:
         """Accounts for a changed record, whose share is constant. Raises CommandRefused if it grows beyond a limit."""
@@ -236,11 +235,11 @@ class SnsState(RecordState):
         sequence = self.last_sequence
         self.save(SEQUENCE, sequence)
         if subscription_ids:
-            data = FORMAT_VERSION + encode(message)
+            data = encode_record(message)
             self.put(MESSAGE + sequence.to_bytes(8), data)
             self.save(REFERENCES + sequence.to_bytes(8), (len(subscription_ids), len(data)))
             self.add(MESSAGE_BYTES, len(data))
-        value = FORMAT_VERSION + encode(Delivery(sequence))
+        value = encode_record(Delivery(sequence))
         for subscription_id in subscription_ids:
             self.put(_delivery_key(subscription_id, 0, sequence), value)
             self.backlogs[subscription_id].pending += 1

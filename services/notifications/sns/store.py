@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from cluster.aws.regions import Regions, describe_other_regions
 from cluster.delivery.waiting import wait_for_deliveries
-from cluster.replica import Overloaded, ReplicaError
+from cluster.replica import CommandRefused, Overloaded, ReplicaError
 from cluster.replica.state import StateReplica
 from runtime import Randomness
 from runtime.pacing import CooperativeYielder
@@ -86,6 +87,7 @@ class TopicStore:
     scheme: str = "http://"
     immediate_delivery: bool = False
     """Whether `publish` waits for the deliveries to queues and to the inbox."""
+    regions: Regions = field(default_factory=Regions)
     _signer: "Signer | None" = None
     _signer_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     _filter_threads: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(FILTER_THREADS_MAX))
@@ -119,10 +121,23 @@ class TopicStore:
         await self._listings.wait_for_turn()
         return state
 
-    async def publish(self, name: str, messages: Sequence[Message]) -> list[Receipt]:
+    def locate(self, state: SnsState, reference: str) -> str:
+        """Returns the stored name of a topic, which may not exist."""
+        return self.regions.find(reference, state.region_of)
+
+    def require_topic(self, state: SnsState, reference: str) -> Topic:
+        """Returns a topic. Raises CommandRefused if it does not exist."""
+        try:
+            return state.require_topic(self.locate(state, reference))
+        except CommandRefused as error:
+            elsewhere = describe_other_regions(reference, state.region_of, state.topics)
+            raise CommandRefused(error.code, error.message + elsewhere) from None
+
+    async def publish(self, reference: str, messages: Sequence[Message]) -> list[Receipt]:
         """Stores all messages or none, each for the confirmed subscriptions that it matches."""
         state = await self.shard.read()
-        topic = state.require_topic(name)
+        topic = self.require_topic(state, reference)
+        name = topic.name
         subscriptions = [
             subscription for subscription in state.by_topic[name].values() if subscription.state == "confirmed"
         ]

@@ -29,8 +29,6 @@ class NullCondition:
     key: str
     is_expected: bool
     """Whether the condition holds if the key is present. The policy's value is then `false`."""
-    is_lowercase: bool
-    """Whether the policy's value is in lowercase, which release 0.4 requires."""
 
     @property
     def holds_without_key(self) -> bool:
@@ -101,7 +99,7 @@ def parse_condition(name: str, key: str, values: tuple[str, ...]) -> NullConditi
         value = values[0].lower()
         if value not in ("true", "false"):
             raise ValueError(name)
-        return NullCondition(key, is_expected=value == "false", is_lowercase=value == values[0])
+        return NullCondition(key, is_expected=value == "false")
     quantifier, colon, name = name.rpartition(":")
     is_optional = name.endswith("IfExists")
     name = name.removesuffix("IfExists")

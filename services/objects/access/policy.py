@@ -98,7 +98,6 @@ class Statement:
     """The statement's resource ARN patterns, without the prefix `arn:aws:s3:::`."""
     excludes_resources: bool
     conditions: tuple[NullCondition | ComparisonCondition, ...]
-    names_other_services: bool
 
     def applies_to(self, request: AccessRequest) -> bool:
         is_denied = not self.allows and not self.excludes_principals
@@ -263,9 +262,6 @@ def _parse_statement(document: _StatementDocument, bucket: str | None) -> Statem
         raise _malformed_policy_error("Policy has an invalid condition") from error
     arns = _as_list(document.resource or document.not_resource)
     resources = [_parse_resource(arn, bucket) for arn in arns]
-    action_services = {action.lower().partition(":")[0] for action in actions if action != "*"}
-    resource_services = {arn.split(":")[2] for arn in arns if arn != "*"}
-    services = action_services | resource_services
     return Statement(
         allows=allows,
         principals=_parse_principals(document.principal or document.not_principal),
@@ -276,7 +272,6 @@ def _parse_statement(document: _StatementDocument, bucket: str | None) -> Statem
         resources=tuple(resource for resource in resources if resource is not None),
         excludes_resources=bool(document.not_resource),
         conditions=conditions,
-        names_other_services=bool(services - {"s3"}),
     )
 
 

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 
+from cluster.service.free_space import DiskSection
 from cluster.service.members import ClusterIdentity
 from net.rpc.bulk import BulkChannel
 from runtime import Net, Runtime
@@ -30,7 +31,13 @@ class DriveDiscovery:
     """Registers this process's drives in the metadata, and keeps a `DriveSet` of all drives up to date."""
 
     def __init__(
-        self, drives: DriveSet, runtime: Runtime, inner_net: Net, identity: ClusterIdentity, zone: str
+        self,
+        drives: DriveSet,
+        runtime: Runtime,
+        inner_net: Net,
+        identity: ClusterIdentity,
+        zone: str,
+        disk: DiskSection,
     ) -> None:
         """Creates the discovery for `drives`. `identity` provides the internal addresses of all nodes."""
         self.local: dict[int, FragmentDrive] = {}
@@ -49,6 +56,7 @@ class DriveDiscovery:
         self._drives = drives
         self._runtime = runtime
         self._net = inner_net
+        self._disk = disk
         self._identity = identity
         self._zone = zone or identity.member.name
         self._opened: list[tuple[Drive, LocalDrive]] = []
@@ -96,7 +104,7 @@ class DriveDiscovery:
         """Opens a drive, or records the error in `open_errors` and returns None."""
         address = self._runtime.disk.shared_file_path(directory) or directory
         try:
-            opened = await open_drive(self._runtime, directory, f"{self._identity.cluster_id:016x}")
+            opened = await open_drive(self._runtime, directory, f"{self._identity.cluster_id:016x}", self._disk)
         except OSError as error:
             is_first_attempt = directory not in self.open_errors
             self.open_errors[directory] = error

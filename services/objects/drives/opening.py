@@ -10,16 +10,20 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
+from cluster.service.free_space import DiskSection
 from runtime import Disk, Runtime
 from runtime.decode_errors import DECODE_ERRORS
 from services.objects.drives.local import LocalDrive
 from storage.atomic_file import replace_file
 from storage.volume import VolumeStore
+from storage.volume.writer import VolumeOptions
 
 LABEL = "drive.json"
 MOUNT_MARKER_SUFFIX = ".mounted"
 ID_SUFFIX = ".id"
 """Suffix of the file that holds a drive's ID. It is outside the drive, which may become unreadable."""
+VOLUME_BYTES_MIN = 1 << 20
+VOLUME_BYTES_MAX = 512 << 20
 
 _log = logging.getLogger(__name__)
 
@@ -45,7 +49,7 @@ class _DriveLabel(msgspec.Struct, frozen=True):
     cluster: str
 
 
-async def open_drive(runtime: Runtime, directory: str, cluster: str) -> OpenedDrive:
+async def open_drive(runtime: Runtime, directory: str, cluster: str, section: DiskSection) -> OpenedDrive:
     """Opens the drive in a directory, creating it if necessary. Raises InvalidDriveError, OSError."""
     disk = runtime.disk
     await disk.make_directory(directory)
@@ -63,7 +67,11 @@ async def open_drive(runtime: Runtime, directory: str, cluster: str) -> OpenedDr
             await replace_file(disk, directory + ID_SUFFIX, label.id.encode())
         except OSError as error:  # The file may be on another disk, and the drive works without it.
             _log.warning("a drive's ID file cannot be written", extra={"directory": directory, "reason": str(error)})
-    store = await VolumeStore.open(disk, directory, clock=runtime.clock, random=runtime.random)
+    reserve_bytes = section.reserved_bytes(await disk.total_bytes(directory))
+    # The vacuum of a full disk copies a volume's live needles into the reserve.
+    volume_bytes = max(reserve_bytes // 2, VOLUME_BYTES_MIN)
+    options = VolumeOptions(volume_bytes_max=min(volume_bytes, VOLUME_BYTES_MAX), reserve_bytes=reserve_bytes)
+    store = await VolumeStore.open(disk, directory, clock=runtime.clock, random=runtime.random, options=options)
     return OpenedDrive(bytes.fromhex(label.id), label.capacity_bytes, LocalDrive(store))
 
 

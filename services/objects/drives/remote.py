@@ -6,10 +6,9 @@ success. Otherwise it holds the error's index in _ERRORS, followed by its messag
 
 import asyncio
 import struct
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias
 
 import msgspec
 
@@ -44,12 +43,7 @@ _STORED = struct.Struct("<16sIQ")
 _USAGE = struct.Struct("<QQQ")
 _ZERO_NAME = FragmentName(bytes(16), 0)
 _FENCED = 1
-"""The header's `index` in a DELETE whose sender checked that the fragments are unreferenced. Older releases send 0, and
-the receiver checks instead.
-"""
-
-Unreferenced: TypeAlias = Callable[[int, Sequence[FragmentName]], Awaitable[list[FragmentName]]]
-"""A callback that returns which of a drive's fragments no metadata references. Raises DriveUnavailable."""
+"""The header's `index` in a DELETE. Without it, release 0.6 checks again that the fragments are unreferenced."""
 
 
 class RemoteDrive:
@@ -130,11 +124,9 @@ def drive_handlers(
     drives: Mapping[int, FragmentDrive],
     directories: Mapping[int, str],
     numbered: asyncio.Event | None = None,
-    unreferenced: Unreferenced | None = None,
 ) -> dict[int, Handler]:
     """Returns the bulk RPC handlers for this node's drives. `drives` is keyed by drive number and may change. A request
-    for an unknown drive waits for `numbered`, which is set once the node knows all its drive numbers. `unreferenced`
-    restricts deletions sent by older releases to fragments that no object references.
+    for an unknown drive waits for `numbered`, which is set once the node knows all its drive numbers.
     """
 
     async def handle(method: int, head: bytes, payload: memoryview) -> BulkResponse:
@@ -148,10 +140,6 @@ def drive_handlers(
                         await numbered.wait()
             if number not in drives:
                 raise DriveAbsent(f"drive {number} is not here")
-            if method == DELETE and index != _FENCED and unreferenced is not None:
-                deletable = await unreferenced(number, _unpack_fragment_names(payload))
-                (packed,) = _pack_fragment_names(deletable)
-                payload = memoryview(packed)
             name = FragmentName(blob, stripe)
             return BulkResponse(payload=await _dispatch(drives[number], method, name, index, start, length, payload))
         except struct.error as error:

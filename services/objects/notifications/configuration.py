@@ -7,6 +7,7 @@ from urllib.parse import unquote_plus
 
 from msgspec import Struct, msgpack
 
+from cluster.aws.regions import arn_region, qualify
 from cluster.delivery.targets import HttpTarget, QueueTarget, Target, TopicTarget
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.xml_documents import Content, Element, cache_by_document, malformed_xml_error, parse
@@ -143,7 +144,7 @@ def _parse_target(field: str, destination: str) -> Target:
     elif arn["name"].endswith(".fifo"):
         raise _invalid("FIFO SQS queues are not supported.", ArgumentName=field, ArgumentValue=destination)
     else:
-        target = QueueTarget(arn["name"])
+        target = QueueTarget(qualify(arn_region(destination), arn["name"]))
     try:
         target.validate()
     except ValueError as error:

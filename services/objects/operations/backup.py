@@ -11,10 +11,11 @@ from msgspec.msgpack import Decoder
 
 from cluster.replica.bootstrap import BootstrapState
 from cluster.replica.record_machine import decode_snapshot_records
+from cluster.service.free_space import DiskSection
 from net.rpc.bulk import BulkChannel
 from net.rpc.response_budget import ResponseBudget
 from plugin.backup.concurrency import run_concurrently
-from plugin.backup.files import BackupReader, BackupWriter, GroupRecord, write_stream_to_disk
+from plugin.backup.files import BackupReader, BackupWriter, GroupRecord
 from plugin.backup.service import RestoredMember, ServiceBackup, StateChunks
 from plugin.backup.source import PeerClient
 from plugin.errors import OperatorError
@@ -29,7 +30,6 @@ from services.objects.metadata import keys
 from services.objects.metadata.cluster import DRIVES
 from services.objects.metadata.objects import GetObject
 from services.objects.metadata.replicated import NAME, RemoteMetadata
-from services.objects.operations.backup_filter import filter_snapshot
 from services.objects.records import Blob, BlobIndexEntry, Drive, DriveState
 
 ATTEMPTS_MAX = 5
@@ -51,7 +51,7 @@ class ObjectsBackup(ServiceBackup):
         reason = ""
         for _ in range(ATTEMPTS_MAX):
             backup.begin_service()
-            records = await self._back_up_metadata(source, backup, scratch)
+            records = await self._back_up_metadata(source, backup)
             states = []
             for group, record in records.items():
                 _, state = await self.read_group_snapshot(backup, group, record, scratch)
@@ -77,20 +77,10 @@ class ObjectsBackup(ServiceBackup):
                     await channel.close()
         raise OperatorError(f"some objects cannot be read: {reason}; `orrery objects verify` lists them")
 
-    async def _back_up_metadata(
-        self, source: PeerClient, backup: BackupWriter, scratch: Disk
-    ) -> dict[int, GroupRecord]:
-        excluded = backup.excluded
-
-        async def store(name: str, pieces: AsyncIterator[bytes]) -> None:
-            if excluded is not None:
-                await write_stream_to_disk(pieces, scratch, "unfiltered")
-                pieces = filter_snapshot(scratch, "unfiltered", excluded)
-            await backup.add_file(name, pieces)
-
+    async def _back_up_metadata(self, source: PeerClient, backup: BackupWriter) -> dict[int, GroupRecord]:
         # The first shard is read last, because it has the drives and the users to which the others refer.
         groups = sorted(await source.list_groups(), reverse=True)
-        records = {group: await self.back_up_group(source, group, store) for group in groups}
+        records = {group: await self.back_up_group(source, group, backup.add_file) for group in groups}
         return dict(sorted(records.items()))
 
     async def find_object_etag(self, source: PeerClient, bucket: str, key: str) -> str | None:
@@ -124,7 +114,7 @@ class ObjectsBackup(ServiceBackup):
             drive_counts[node] += 1
             await runtime.disk.make_directory(directory)
             await write_drive_label(runtime.disk, directory, drive.id, drive.capacity_bytes, cluster)
-            local_drive = (await open_drive(runtime, directory, cluster)).drive
+            local_drive = (await open_drive(runtime, directory, cluster, DiskSection())).drive
             opened.append(local_drive)
             drives.put(drive, local_drive, is_local=True)
         if not opened:  # The backup has fewer drives than there are members.

@@ -4,4 +4,4 @@ from pathlib import Path
 
 from plugin.pages import ServicePages
 
-PAGES = ServicePages(directory=Path(__file__).with_name("page"), titles={"buckets": "Objects"})
+PAGES = ServicePages(directory=Path(__file__).with_name("page"), titles={"buckets": "Objects"}, needs_key=True)

@@ -1,10 +1,8 @@
 """The object store's dashboard panels."""
 
-from plugin.panels import Panel, RequestMetricSpec
+from plugin.panels import Panel, protocol_requests
 
-REQUESTS = RequestMetricSpec(
-    "orrery_objects_s3_request_seconds", "operation", 'orrery_objects_s3_requests_total{SELECTED, status=~"5.."}'
-)
+REQUESTS = protocol_requests("s3")
 PANELS = (
     Panel("Received", "rate(orrery_objects_s3_received_bytes_total{SELECTED}[$__rate_interval])", unit="Bps"),
     Panel("Sent", "rate(orrery_objects_s3_sent_bytes_total{SELECTED}[$__rate_interval])", unit="Bps"),

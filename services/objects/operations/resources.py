@@ -16,6 +16,7 @@ from services.objects.api.s3.buckets import check_bucket_name
 from services.objects.errors import S3Error
 
 _ENABLE_VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+_SUSPEND_VERSIONING = b"<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>"
 
 
 def validate(resource: Resource) -> None:
@@ -49,6 +50,23 @@ async def _create(s3: S3Client, bucket: Resource) -> None:
             await _remove_public_read_policy(s3, bucket.name)
     except S3Failure as failure:
         raise OperatorError(str(failure)) from failure
+
+
+async def revert(directory: ClusterDirectory, variables: Mapping[str, str], old: Resource, new: Bucket | None) -> None:
+    """Ends a bucket's public access, and suspends its versioning. A bucket that left the file stays versioned."""
+    assert isinstance(old, Bucket)
+    ends_access = old.public and (new is None or new.public is None)
+    ends_versioning = old.versioning and new is not None and not new.versioning
+    with closing(create_http_client(variables, EventLoopNet())) as http:
+        s3 = s3_client(variables, http, SystemClock())
+        try:
+            if ends_access and await _exists(s3, "GET", old.name, {"policy": ""}):
+                await _remove_public_read_policy(s3, old.name)
+            if ends_versioning:
+                await s3("PUT", old.name, query={"versioning": ""}, body=_SUSPEND_VERSIONING)
+        except S3Failure as failure:
+            if failure.status not in (404, 409):  # A client has deleted the bucket, or enabled Object Lock.
+                raise OperatorError(str(failure)) from failure
 
 
 async def _remove_public_read_policy(s3: S3Client, bucket: str) -> None:

@@ -45,7 +45,7 @@ class ObjectsTraffic(Traffic):
         webhook = await self._events.start_webhook(replace(self.site.runtime, net=EventLoopNet()), "127.0.0.1:0")
         try:
             await self._events.configure(webhook, self.site.runtime)
-        except S3RejectedError as error:  # The members are of an older release, or cannot reach this host.
+        except S3RejectedError as error:  # The members cannot reach this host.
             _log.warning("bucket events are not checked: %s", error)
             self._events.stopping = True
 

@@ -7,13 +7,12 @@ its fragment names per group. Names are compared only where that digest differs 
 import asyncio
 import struct
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from services.objects.data import layout
 from services.objects.data.drive_set import DriveSet
 from services.objects.drives.interface import DriveUnavailable, FragmentDrive, FragmentName, name_hash
-from services.objects.errors import S3Error
 from services.objects.metadata.blob_index import LISTED_MAX, FindBlobs, ListBlobs
 from services.objects.metadata.interface import Metadata
 from services.objects.metadata.repair_state import FIRST_BYTES, ID_BYTES, GetScanProgress
@@ -171,18 +170,6 @@ async def count_missing_fragments(drives: DriveSet, blob: Blob) -> tuple[dict[in
             drives.record_failure(number, error)
             all_responded = False
     return lacking, all_responded
-
-
-async def find_unreferenced_fragments(
-    metadata: Metadata, drive: int, names: Sequence[FragmentName]
-) -> list[FragmentName]:
-    """Returns those fragments on a drive that no object refers to now. Raises DriveUnavailable."""
-    try:
-        current = await _find_blobs(metadata, {name.blob for name in names})
-    except S3Error as error:
-        raise DriveUnavailable(f"cannot check a deletion against the metadata: {error}") from error
-    used = {blob_id for blob_id, entry in current.items() if entry.place and drive in entry.blob.drives}
-    return [name for name in names if name.blob not in used]
 
 
 async def _list_blobs(metadata: Metadata, first_bytes: range) -> AsyncIterator[BlobIndexEntry]:

@@ -21,10 +21,9 @@ from runtime.tasks import TaskScope
 from services.objects.data.blobs import BlobStore, FragmentConflict
 from services.objects.data.drive_set import DriveSet
 from services.objects.data.interface import Redundancy
-from services.objects.errors import ErrorCode, S3Error
+from services.objects.errors import S3Error
 from services.objects.metadata.blob_index import FindBlobs, ReplaceBlob
 from services.objects.metadata.interface import Metadata
-from services.objects.protection.comparison import count_missing_fragments
 from services.objects.protection.placement_planner import IN_PLACE, PlacementPlanner, RepairPlan
 from services.objects.records import Blob, BlobIndexEntry
 
@@ -208,11 +207,6 @@ class RepairQueue:
                 if moved.id != blob.id:
                     await self._data.delete(moved)
                 return
-        if plan.moves and moved.id == blob.id:
-            # Nodes of older releases delete fragments on the target drives before they move a blob.
-            lacking, _ = await count_missing_fragments(self._drives, moved)
-            if lacking:
-                raise S3Error(ErrorCode.SERVICE_UNAVAILABLE, "fragments were deleted during the move")
         self.repaired[blob_id[0]] += 1
         self.repaired_bytes += blob.size
 

@@ -1,7 +1,7 @@
 """Detects a process whose `objects.shards` is too low. It would treat the data of the other shards as orphaned.
 
-`FixedSettings` rejects a wrong value at startup, but an operator can override its record, and members of release 0.4
-do not confirm it. This check therefore runs before each deletion, and also counts the shard directories of all members.
+`FixedSettings` rejects a wrong value at startup, but an operator can override its record. This check therefore runs
+before each deletion, and also counts the shard directories of all members.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ class ShardCountCheck:
         self._counts = Features("orrery.objects.v1.ShardCount", "Get", [str(self._local)])
         self._channels = channels
         self._reported: dict[str, int] = {}
-        """The last reply of each member. It is 0 for a member of release 0.4."""
+        """The last reply of each member."""
 
     def register_rpc(self, server: grpc.aio.Server) -> None:
         self._counts.register_rpc(server)

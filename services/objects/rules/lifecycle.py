@@ -5,12 +5,12 @@ https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html
 
 import logging
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from hashlib import sha256
 from urllib.parse import quote
 
 import msgspec
 
+from net.http.writer import http_date
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.records import Bucket, Upload, Version
 from services.objects.rules.tagging import read_tags
@@ -102,7 +102,7 @@ def expiration_header(bucket: Bucket, key: str, version: Version) -> dict[str, s
     if not due:
         return {}
     expires_ms, rule_id = min(due)
-    return {"x-amz-expiration": f'expiry-date="{_http_date(expires_ms)}", rule-id="{quote(rule_id)}"'}
+    return {"x-amz-expiration": f'expiry-date="{http_date(expires_ms // 1000)}", rule-id="{quote(rule_id)}"'}
 
 
 def abort_headers(bucket: Bucket, upload: Upload) -> dict[str, str]:
@@ -119,11 +119,7 @@ def abort_headers(bucket: Bucket, upload: Upload) -> dict[str, str]:
     if not due:
         return {}
     abort_ms, rule_id = min(due)
-    return {"x-amz-abort-date": _http_date(abort_ms), "x-amz-abort-rule-id": quote(rule_id)}
-
-
-def _http_date(at_ms: int) -> str:
-    return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%a, %d %b %Y %H:%M:%S GMT")
+    return {"x-amz-abort-date": http_date(abort_ms // 1000), "x-amz-abort-rule-id": quote(rule_id)}
 
 
 def add_missing_rule_ids(document: bytes) -> bytes:

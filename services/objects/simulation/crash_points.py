@@ -3,18 +3,15 @@
 import asyncio
 import contextlib
 from collections.abc import Iterator
-from functools import partial
 from unittest.mock import patch
 
 from lab.sim.cluster import SimCluster
 from lab.sim.scenario_config import InvariantViolation
 from runtime import failpoints
 from runtime.sim import SimHost
-from services.objects.drives import local
+from services.objects.drives import local, opening
 from services.objects.protection import collector
 from services.objects.simulation.safeguards import use_small_stripes_and_parts
-from storage.volume import store
-from storage.volume.writer import VolumeOptions
 
 FAILPOINT_HITS_MAX = 3
 """The maximum number of times that an armed failpoint is hit before it crashes the process."""
@@ -69,7 +66,7 @@ def aggressive_garbage_collection() -> Iterator[None]:
     """Makes nodes that boot within the block collect garbage and vacuum continuously."""
     with (
         use_small_stripes_and_parts(),
-        patch.object(store, "VolumeOptions", partial(VolumeOptions, volume_bytes_max=VOLUME_BYTES)),
+        patch.object(opening, "VOLUME_BYTES_MAX", VOLUME_BYTES),
         patch.object(local, "POLL_INTERVAL_S", 1.0),
         patch.object(collector, "GRACE_MS", 2_000),
         patch.object(collector, "UNKNOWN_READS_GRACE_MS", 2_000),

@@ -15,7 +15,7 @@ from lab.sim.cluster import SimCluster
 from lab.sim.faults.processes import PowerLoss
 from lab.sim.faults.schedule import inject_swarm_faults
 from lab.sim.histories import HistoryCollection
-from lab.sim.scenario_config import InvariantViolation, Patch, ScenarioConfig, liveness_deadline
+from lab.sim.scenario_config import Patch, ScenarioConfig, liveness_deadline
 from runtime import Runtime
 from runtime.sim import SimLimits, SwarmOptions, World
 from services.objects.simulation import audit
@@ -135,8 +135,7 @@ async def scenario(
         await audit.compare_replicas(cluster)
         await auditor.boot(partial(audit.delete_everything, work.nodes, work.buckets))
     await auditor.boot(partial(audit.wait_until_garbage_collected, cluster))
-    if cluster.broken:
-        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    cluster.verify_invariants()
 
 
 async def events_scenario(world: World, _histories: HistoryCollection) -> None:
@@ -161,8 +160,7 @@ async def events_scenario(world: World, _histories: HistoryCollection) -> None:
     async with liveness_deadline(world, CONVERGED_S_MAX, "the objects cannot be read"):
         await asyncio.gather(*clients)
         await world.host(CLIENTS[0]).boot(work.audit)
-    if cluster.broken:
-        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    cluster.verify_invariants()
 
 
 def _make_scenario(

@@ -9,6 +9,7 @@ from pathlib import Path, PurePosixPath
 import grpc.aio
 import msgspec
 
+from cluster.external.directory import DATA, INITIAL_DATA
 from cluster.pb.orrery.replica.v1 import snapshots_pb2 as pb
 from cluster.pb.orrery.replica.v1.snapshots_pb2_grpc import SnapshotsStub
 from plugin.backup.files import BackupReader, BackupWriter, DamagedBackup, GroupRecord
@@ -18,7 +19,7 @@ from plugin.backup.tar_stream import read_tar
 from plugin.errors import OperatorError
 from runtime import Disk
 from runtime.decode_errors import DECODE_ERRORS
-from services.postgres.server.installation import DATA, INITIAL_DATA, Installation, find_installation
+from services.postgres.server.installation import Installation, find_installation
 
 FORMAT = 1
 CONTENTS = "postgres/contents.json"

@@ -14,13 +14,13 @@ import shutil
 import stat
 import subprocess
 import tempfile
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator, Mapping, Sequence
+from json import detect_encoding
 from pathlib import Path
 from string import Template
 
 from plugin.resources import Step
-from runtime.real.text_file import decode_text
+from runtime.real.text_file import to_utf8
 from runtime.terminal import print_error
 from services.postgres.server.parameters import format_password_entry
 
@@ -138,8 +138,8 @@ def copy_init_files(
         if has_several_passwords and not re.search(rb"\$\{?PGPASSWORD", text):
             del environment["PGPASSWORD"]  # It would override that file.
         with file.open("rb") as original:
-            was_utf16 = original.read(2) in (BOM_UTF16_LE, BOM_UTF16_BE)
-        environment["PGCLIENTENCODING"] = "UTF8" if was_utf16 else ""  # Otherwise, psql uses the database's encoding.
+            is_converted = not detect_encoding(original.read(4)).startswith("utf-8")
+        environment["PGCLIENTENCODING"] = "UTF8" if is_converted else ""  # The default is the database's encoding.
         copy(file, folder / file.name)  # Files of several directories can have the same name.
         (folder / file.name).write_bytes(text)
         yield Step(str(file), _script_command(file, bin_dir), environment, folder)
@@ -147,8 +147,7 @@ def copy_init_files(
 
 def _adapt_script(text: bytes, file: Path, folder: Path, variables: Mapping[str, str]) -> bytes:
     """Returns a script with its encoding and line endings fixed, and the image's port and MOUNT_POINT replaced."""
-    is_utf16 = text.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
-    text = decode_text(text, str(file)).encode() if is_utf16 else text.removeprefix(BOM_UTF8)
+    text = to_utf8(text, str(file))
     if b"\n" not in text:
         text = text.replace(b"\r", b"\n")
     if file.suffix == ".sh":

@@ -4,4 +4,6 @@ from pathlib import Path
 
 from plugin.pages import ServicePages
 
-PAGES = ServicePages(directory=Path(__file__).with_name("page"), titles={"sql": "PostgreSQL"})
+PAGES = ServicePages(
+    directory=Path(__file__).with_name("page"), titles={"sql": "PostgreSQL"}, closed_to_readers=("sql",)
+)

@@ -1,10 +1,13 @@
 """Creates the roles and databases of a project file, and runs their init files. See `plugin.resources`."""
 
+import hashlib
+import hmac
 import json
 import os
 import re
 import shutil
 import subprocess
+from base64 import b64decode
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -26,6 +29,9 @@ FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL AND {} \gexec
 """
 _CREATE_EXTENSION = 'RESET search_path; CREATE EXTENSION IF NOT EXISTS :"name" CASCADE;'
 """The database's own path selects the extension's schema."""
+_READ_VERIFIER = "SELECT coalesce(rolpassword, 'none') FROM pg_authid WHERE rolname = :'name';"
+_REVERT_OWNER = r"""SELECT format('ALTER DATABASE %I OWNER TO CURRENT_USER', datname) FROM pg_database
+WHERE datname = :'name' AND pg_get_userbyid(datdba) = :'owner' \gexec"""
 _LIST_ROLES = "SELECT array_agg(oid) FROM pg_authid;"
 # Backups and templates include this record. No session reads template0's settings, and no dump contains them.
 _READ_PROGRESS = """SELECT substr(each, 13) FROM pg_db_role_setting, unnest(setconfig) each
@@ -67,7 +73,7 @@ class Psql:
 
     def __init__(self, directory: ClusterDirectory, variables: Mapping[str, str]) -> None:
         state = directory.require_state()
-        node = next(name for name, node_state in state.nodes.items() if node_state.service == Database.service)
+        node = next(name for name, node_state in state.nodes.items() if node_state.service == "postgres")
         self.installation = find_installation(chosen_value(state, "postgres.bin_dir"), directory.root / "data" / node)
         self.variables = {**variables, "PGAPPNAME": INTERNAL_CLIENT}
 
@@ -83,6 +89,8 @@ class Psql:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
         environment |= self.variables
         environment |= {"PGDATABASE": database, "PGCLIENTENCODING": "UTF8", "PGOPTIONS": _SESSION_OPTIONS}
+        if self.installation.major >= 17:
+            environment["PGOPTIONS"] += " -c transaction_timeout=0"
         result = subprocess.run(
             [self.installation.program("psql"), *PSQL_OPTIONS, "--no-align", "--tuples-only"],
             input=assignments.encode() + script.encode(),
@@ -148,6 +156,43 @@ def _create_role(psql: Psql, role: Role) -> None:
     script += f'\nALTER ROLE :"name" LOGIN {" ".join(options)};'
     script += _SET_MISSING_PASSWORDS.format("rolname = :'name'")
     psql.run(script, name=role.name, password=role.password)
+
+
+async def revert(
+    directory: ClusterDirectory, variables: Mapping[str, str], old: Resource, new: Resource | None
+) -> None:
+    """Ends a role's attributes and password, or a database's owner. A role that left the file cannot log in."""
+    psql = Psql(directory, variables)
+    if isinstance(old, Role):
+        assert new is None or isinstance(new, Role)
+        _revert_role(psql, old, new)
+    elif isinstance(old, Database) and old.owner and isinstance(new, Database) and not new.owner:
+        psql.run(_REVERT_OWNER, name=old.name, owner=old.owner)
+
+
+def _revert_role(psql: Psql, old: Role, new: Role | None) -> None:
+    if old.name == psql.variables["PGUSER"]:
+        return
+    verifier = psql.run(_READ_VERIFIER, name=old.name)
+    if not verifier:
+        return
+    options = ["NOLOGIN"] if new is None else []
+    new = new or Role(old.name)
+    granted = [flag for flag in ("superuser", "createdb", "replication") if getattr(old, flag)]
+    options += [f"NO{flag.upper()}" for flag in granted if getattr(new, flag) is None]
+    if old.password and not new.password and not _is_other_password(verifier, old.password):
+        options.append("PASSWORD :'default_password'")
+    if options:
+        psql.run(f'ALTER ROLE :"name" {" ".join(options)};', name=old.name)
+
+
+def _is_other_password(verifier: str, password: str) -> bool:
+    """Returns whether `verifier` is the SCRAM verifier (RFC 5803) of another password."""
+    if not verifier.startswith("SCRAM-SHA-256$"):
+        return False
+    _, iterations, salt, _, server_key = re.split("[$:]", verifier)
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), b64decode(salt), int(iterations))
+    return hmac.digest(salted, b"Server Key", "sha256") != b64decode(server_key)
 
 
 def initialize(

@@ -134,6 +134,8 @@ async def _connect(variables: Mapping[str, str], database: str) -> AsyncIterator
             server_settings=_SETTINGS,
         )
         try:
+            if connection.get_server_version().major >= 17:
+                await connection.execute("SET transaction_timeout = 0")
             yield connection
         finally:
             await connection.close()  # A remaining session would make the test's DROP DATABASE wait.

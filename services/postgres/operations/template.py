@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from cluster.external.directory import DATA
 from plugin.local.mirror import mirror
 from plugin.local.state import ClusterDirectory
 from services.postgres.operations.resources import Psql
-from services.postgres.server.installation import DATA
 
 ATTEMPTS_MAX = 5
 _POSITION = "SELECT pg_current_wal_insert_lsn();"

@@ -2,17 +2,16 @@
 
 import struct
 import sys
-from typing import TypeAlias
+
+from cluster.sql.dialect import Message
 
 SSL_REQUEST, GSSENC_REQUEST, CANCEL_REQUEST = (b"\x04\xd2\x16" + bytes([code]) for code in (0x2F, 0x30, 0x2E))
 """The codes that replace the protocol version in a startup packet."""
 QUERY, PARSE, BIND, EXECUTE, CLOSE, SYNC, FUNCTION_CALL, COPY_DONE, COPY_FAIL = CLIENT_KINDS = b"QPBECSFcf"
 COMPLETE, EMPTY, SUSPENDED, ERROR_RESPONSE, READY, COPY_IN, PARAMETER = SERVER_KINDS = b"CIsEZGS"
 HEAD_BYTES_MAX = 64 << 10
-"""The number of bytes at the start of a message that the proxy examines."""
+"""The number of bytes at the start of a message that the proxy examines. Its end may lie beyond the data."""
 
-Message: TypeAlias = tuple[int, int, int]
-"""A message's type byte, start and end. The end of a message that exceeds HEAD_BYTES_MAX may lie beyond the data."""
 read_header = struct.Struct(">BI").unpack_from
 
 
@@ -22,7 +21,6 @@ class Framer:
     def __init__(self, kinds: bytes) -> None:
         self._kinds = frozenset(kinds)
         self.held = b""
-        """An incomplete header, or the incomplete head of a selected message."""
         self._remaining = 0
         """The number of bytes of the last message that have not arrived."""
 
@@ -31,7 +29,6 @@ class Framer:
         return not (self.held or self._remaining)
 
     def split(self, data: bytes) -> tuple[bytes, list[Message]]:
-        """Returns the bytes that can be forwarded, and the selected messages that start in them."""
         if self.held:
             data = self.held + data
             self.held = b""

@@ -5,15 +5,17 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Literal
 
+from cluster.pipeline.core import OpenConnection
 from cluster.service import Process
+from cluster.sql.relay import SessionRelay
 from net.bearer import INTERNAL_CLIENT
 from net.http.address import split_address
 from net.relay import RelayEnd
 from runtime.open_files import connection_limit
 from services.postgres.config import PostgresSection
 from services.postgres.proxy import messages as m
+from services.postgres.proxy.dialect import PostgresDialect
 from services.postgres.proxy.messages import encode_error, encode_message, startup_parameters
-from services.postgres.proxy.relay import SessionRelay
 from services.postgres.proxy.requests import PostgresProtocol
 from services.postgres.proxy.session import Session
 from services.postgres.proxy.upstream import ALPN_PROTOCOL, Upstreams
@@ -65,6 +67,9 @@ class ProxyPort:
         """The task of each connection, and the member to which it is relayed, if any."""
         self._connection_count = 0
         """The number of connections so far, which selects the replicas in turn."""
+        self._session_tasks: set[asyncio.Task[None]] = set()
+        """The tasks of the applications' connections, without Orrery's own and those of replication."""
+        protocol.pipeline.connection_listers.append(self._list_connections)
         if name == "client":
             routing.observers.append(self._close_former_primary)
 
@@ -85,6 +90,19 @@ class ProxyPort:
         self._targets[task] = ""
         task.add_done_callback(self._targets.pop)
         task.add_done_callback(lambda _: client.close())
+
+    def _list_connections(self) -> list[OpenConnection]:
+        return [OpenConnection("postgres", task.cancel) for task in self._session_tasks]
+
+    def _admit_session(self) -> None:
+        """Lets an outage close the current task's connection. Raises ConnectionRejected during one."""
+        injector = self._protocol.pipeline.fault_injector
+        if injector is not None and injector.refuses_connection("postgres"):
+            raise ConnectionRejected("57P03", "the database system is shutting down")
+        task = asyncio.current_task()
+        assert task is not None
+        self._session_tasks.add(task)
+        task.add_done_callback(self._session_tasks.remove)
 
     def _close_former_primary(self) -> None:
         """Closes connections to a member that is known not to be the primary. An unknown primary closes none."""
@@ -109,6 +127,7 @@ class ProxyPort:
             is_replication = parameters.get("replication", "0").lower() not in ("0", "off", "false", "no")
             if self.name != "peer" and not is_internal and not is_replication:
                 session = Session(self._protocol, client.address, parameters)
+                self._admit_session()
             if self._tls is not None and client.tls is None:
                 raise ConnectionRejected("28000", "this server requires TLS; connect with sslmode=verify-full")
             if 2 * len(self._targets) > connection_limit():  # Each connection needs two file descriptors.
@@ -118,7 +137,7 @@ class ProxyPort:
             server = await self._connect(uses_tls=client.tls is not None)
             server.write(encode_message(b"", packet))
             if session is not None:
-                await SessionRelay(self._protocol, session, client, server).run()
+                await SessionRelay(self._protocol, PostgresDialect(), session, client, server).run()
             else:
                 client.relay_to(server, server.write, server.write_eof)
                 server.relay_to(client, client.write, client.close)

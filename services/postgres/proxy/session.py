@@ -3,15 +3,17 @@
 import re
 from collections import deque
 from collections.abc import Iterable, Sequence
-from typing import TypeAlias
 
 from cluster.pipeline import CANCELLED, DENIED, FAILED, OK, REJECTED, Outcome
 from cluster.pipeline.faults.rule import ERROR
 from cluster.pipeline.log_entry import identity_digest
+from cluster.sql.dialect import Message, Read
+from cluster.sql.identity import identity_of
+from cluster.sql.requests import CONNECT, PLAIN_VERBS, StatementRequest
+from cluster.sql.statements import CACHED_BYTES_MAX, Statement, Table, isolation_level, scan
 from services.postgres.proxy import messages as m
-from services.postgres.proxy.identity import identity_of
-from services.postgres.proxy.requests import CONNECT, PLAIN_VERBS, SHUTDOWN, PostgresProtocol, StatementRequest
-from services.postgres.proxy.statements import CACHED_BYTES_MAX, Statement, Table, isolation_level, scan
+from services.postgres.proxy.requests import SHUTDOWN, PostgresProtocol
+from services.postgres.proxy.syntax import SYNTAX
 
 QUERIES_BYTES_MAX = 4 << 20
 """The memory in which a session remembers its prepared statements, and likewise its portals."""
@@ -24,9 +26,6 @@ TABLES_MAX = 64
 SERVER_BLOCK_BYTES = 8192
 """The size of the server's send buffer. It sends an incomplete message only when this buffer is full."""
 
-Read: TypeAlias = tuple[bool, bytes, float]
-"""Whether a read came from the client, its bytes, and its time."""
-
 _HEADER_BYTES = 5
 """The size of a message's type and length."""
 _PREFIX_BYTES = 7
@@ -36,7 +35,9 @@ _SUCCESS_BYTES_MAX = 32
 _PREFIXES = {verb: f"{verb} INTO".encode()[:_PREFIX_BYTES] for verb in PLAIN_VERBS}
 _BY_PREFIX = {start: Statement(verb) for verb, prefix in _PREFIXES.items() for start in (prefix, prefix.lower())}
 _BY_TEXT = {
-    word + end: scan(word)[0] for word in (b"BEGIN", b"begin", b"COMMIT", b"commit", b"END") for end in (b"", b";")
+    word + end: scan(word, SYNTAX)[0]
+    for word in (b"BEGIN", b"begin", b"COMMIT", b"commit", b"END")
+    for end in (b"", b";")
 }
 _SUCCESS = re.compile(rb"C\0\0\0.(?!ROLLBACK)[A-Z][A-Z\d ]*+\0Z\0\0\0\x05[IT]\Z", re.DOTALL)
 """CommandComplete and ReadyForQuery at the end of a response."""
@@ -83,9 +84,7 @@ class Session:
         self._connection = connection
         self._user = parameters.get("user", "")
         self.pending: deque[StatementRequest | None] = deque()
-        """The requests without a result, in order. None stands for a ReadyForQuery that the server will send."""
         self.replayed_s: float | None = None
-        """The arrival time of the current messages, if they have bypassed the pipeline and are only counted."""
         self._awaits_sync = False
         """Whether the server ignores all messages until the next Sync, because an extended query has failed."""
         database = parameters.get("database") or self._user
@@ -113,7 +112,7 @@ class Session:
         self._is_idempotent = True
         """Whether all writes of the current transaction are idempotent."""
 
-    def track_requests(self, data: bytes, messages: Iterable[m.Message]) -> None:
+    def track_requests(self, data: bytes, messages: Iterable[Message]) -> None:
         """Follows messages of the client. The protocol allows no request before the first ReadyForQuery."""
         if not self._is_logged_in:
             return
@@ -153,8 +152,7 @@ class Session:
             if self._awaits_sync:
                 self._skip()
 
-    def track_responses(self, data: bytes, messages: Iterable[m.Message]) -> None:
-        """Follows messages of the server."""
+    def track_responses(self, data: bytes, messages: Iterable[Message]) -> None:
         pending = self.pending
         for kind, start, end in messages:
             if kind == m.READY:
@@ -315,7 +313,7 @@ class Session:
             if statement and query.find(b";", 0, -2) < 0:  # No other statement follows.
                 return (statement,)
             query = query[:CACHED_BYTES_MAX]
-        return scan(query)
+        return scan(query, SYNTAX)
 
     def _unambiguous(self, query: bytes) -> bytes:
         """Cuts a query at a backslash that a setting affects. The server reports a change only with ReadyForQuery."""
@@ -375,7 +373,10 @@ class Session:
         request.isolation = self._isolation
         request.is_write = self._has_written if is_commit else statement.is_write
         if self._pipeline.fault_injector is not None:
-            request.identity = identity_digest(self._write_identities) if is_commit else identity_of(statement.text)
+            if is_commit:
+                request.identity = identity_digest(self._write_identities)
+            else:
+                request.identity = identity_of(statement.text, SYNTAX)
         if is_commit or self._status == "I":
             request.has_effects = request.is_write
             request.is_idempotent = self._is_idempotent if is_commit else statement.is_idempotent

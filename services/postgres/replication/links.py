@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from cluster.clients.kv.client import KvClient
 from cluster.clients.kv.errors import KvError
 from cluster.clients.kv.json_gateway import VERSION, JsonGateway
+from cluster.external.directory import DATA, HOME, read_server_file
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.service import Process
 from cluster.users.authenticator import parse_basic
@@ -30,7 +31,6 @@ from services.postgres.config import PostgresConfig
 from services.postgres.proxy.ports import ConnectionRejected
 from services.postgres.replication.roles import MemberStatus, derive_roles, has_same_parent
 from services.postgres.replication.settings import PROMOTION_FILE, derive_password
-from services.postgres.server.installation import DATA, HOME, read_server_file
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 from services.postgres.spec import PATRONI_PREFIX
 
@@ -74,6 +74,8 @@ class Links:
         self.is_stopping = False
         self.is_older_copy: bool | None = None
         """This member's value of `MemberStatus.is_older_copy`. None until the data has been checked."""
+        self.may_resume = False
+        """This member's value of `MemberStatus.may_resume`."""
         self.has_failed_promotion = False
         """Whether the data has a timeline that kv lacks, and another member may take over. The observer resets it."""
         self.is_retrying_promotion = False
@@ -99,7 +101,7 @@ class Links:
         status = self.statuses.get(self._node, MemberStatus())
         data = self._instance
         timeline = 0 if data.is_backup else data.wal_timeline  # A backup has confirmed no commit, so it does not vote.
-        status = replace(status, is_older_copy=self.is_older_copy)
+        status = replace(status, is_older_copy=self.is_older_copy, may_resume=self.may_resume)
         return replace(status, has_data=data.has_data, system_id=data.system_id, wal_timeline=timeline)
 
     @property

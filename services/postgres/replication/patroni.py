@@ -10,6 +10,7 @@ primary, or the third member has caught up, the primary can have the only copy o
 import asyncio
 import logging
 import os
+import shlex
 import signal
 import socket
 from contextlib import suppress
@@ -22,6 +23,8 @@ from msgspec.structs import replace
 from cluster.clients.kv.client import KvClient
 from cluster.clients.kv.errors import KvError
 from cluster.discovery.kv_peers import KvPeerSource
+from cluster.external.directory import DATA, HOME
+from cluster.external.server import ServerError
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from cluster.service import Process
@@ -29,7 +32,7 @@ from net.http.fetch import FetchFailed
 from runtime.real.shared_python import cache_bytecode, python_command, python_directories
 from runtime.tasks import TaskScope
 from services.postgres.config import PostgresConfig
-from services.postgres.replication import settings
+from services.postgres.replication import resumption, settings
 from services.postgres.replication.leader_guard import LeaderGuard
 from services.postgres.replication.links import REQUEST_S_MAX, Links
 from services.postgres.replication.position import begin_run, ends_before, position_key, record_positions
@@ -46,8 +49,7 @@ from services.postgres.replication.roles import (
 )
 from services.postgres.replication.slots import drop_lost_slots
 from services.postgres.routing import Routing
-from services.postgres.server.installation import DATA, HOME
-from services.postgres.server.instance import CONNECTION_ERRORS, Instance, ServerError
+from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 from services.postgres.server.parameters import format_parameters, server_parameters
 from services.postgres.server.system_settings import MEMBER_PARAMETERS, reset_member_parameters, start_with_fallback
 from services.postgres.spec import PATRONI_PREFIX
@@ -164,8 +166,16 @@ class PatroniServer:
 
     async def stop(self) -> None:
         self.links.is_stopping = True
-        if self.links.local_address:  # Unlike SIGTERM, SIGINT also interrupts a wait for kv.
-            await self.instance.keeper.stop(signal.SIGINT, STOP_S_MAX)
+        if not self.links.local_address:
+            return
+        keeper = self.instance.keeper
+        if self.instance.unsaved_pid:
+            # Patroni would abort a shutdown of its own after `primary_stop_timeout`, and restart a server that it has
+            # not stopped. It is therefore paused until the server has saved its data.
+            keeper.send_signal(signal.SIGSTOP)
+            await self.instance.save(signal.SIGINT)
+        keeper.send_signal(signal.SIGINT)  # Unlike SIGTERM, SIGINT also interrupts a wait for kv.
+        await keeper.stop(signal.SIGCONT, STOP_S_MAX)
 
     async def _start_patroni(self) -> bool:
         """Prepares the files and the keys, and starts Patroni. Returns False if the node is stopping."""
@@ -182,6 +192,8 @@ class PatroniServer:
         await instance.run("sh", "-c", PREPARE_FILES, instance.data, config_option, MEMBER_PARAMETERS)
         is_copy = await self._begin_run()
         links.is_older_copy = is_copy or (links.is_promoting and instance.has_data)
+        is_current_primary = resumption.is_stopped_primary(instance) and not links.is_older_copy
+        links.may_resume = is_current_primary and resumption.has_unlogged_relations(instance)
         is_origin = await self._is_origin()
         if is_origin and not instance.has_data:
             await instance.initialize()
@@ -197,6 +209,12 @@ class PatroniServer:
             links.end_promotion()
         links.is_retrying_promotion = links.is_promoting
         await self._prepare_keys(config_option, is_origin=is_origin)
+        launcher = await self._write_launcher()
+        if links.may_resume:
+            await self._resume_primary(launcher)
+        elif resumption.has_unlogged_relations(instance):
+            await self._wait_for_resumption()
+        links.may_resume = False
         await self._spawn_patroni()
         return not links.is_stopping
 
@@ -239,6 +257,46 @@ class PatroniServer:
             is_open_election = UNKNOWN_LEADER.encode() in sync.value
             if is_open_election and not self._is_replica and not instance.is_backup:
                 await self._replay_as_replica(config_option)
+
+    async def _write_launcher(self) -> str:
+        """Writes the script through which Patroni runs the server, and returns its path."""
+        instance = self.instance
+        program = shlex.quote(instance.installation.program("postgres"))
+        path = await instance.write_file(resumption.LAUNCHER_FILE, resumption.LAUNCHER_SCRIPT.format(program=program))
+        await instance.run("sh", "-c", 'chmod u+x "$0" && rm -f "$0.resume"', path)
+        return path
+
+    async def _resume_primary(self, launcher: str) -> None:
+        """Makes the server start as the primary, unless another member has been the primary since it stopped."""
+        while True:
+            leader = await self._read_key("leader")
+            sync = await self._read_key("sync")
+            is_other_leader = leader.value not in (b"", self._node.encode())
+            if is_other_leader or resumption.latest_primary(sync) != self._node:
+                return
+            with suppress(KvError):
+                if await resumption.take_leader_key(self._kv, self._node, leader, sync, settings.LEASE_S):
+                    break
+            await self._wait_for("kv")
+        await self.instance.run("cp", f"{self.instance.data}/global/pg_control", f"{launcher}.resume")
+
+    async def _wait_for_resumption(self) -> None:
+        """Delays an election while the latest primary is starting, and may resume its role."""
+        waited_s = 0.0
+        while True:
+            leader = await self._read_key("leader")
+            primary = resumption.latest_primary(await self._read_key("sync"))
+            if leader.value or primary not in self._others:
+                return
+            status = self.links.statuses.get(primary)
+            if status is None:
+                is_starting = waited_s < PEERS_S_MAX
+            else:
+                is_starting = status.is_older_copy is None or status.may_resume
+            if not is_starting:
+                return
+            await self._wait_for(f"{primary}, which has the rows of the unlogged tables")
+            waited_s += UNREADY_POLL_S
 
     async def _spawn_patroni(self) -> None:
         """Writes Patroni's configuration file, and starts Patroni unless the node is stopping."""
@@ -386,10 +444,11 @@ class PatroniServer:
 
     async def _read_key(self, name: str) -> KeyValue:
         """Returns a key, whose value is empty if it is missing."""
+        key = PATRONI_PREFIX + name.encode()
         while True:
             try:
-                response = await self._kv.range(pb.RangeRequest(key=PATRONI_PREFIX + name.encode()))
-                return next(iter(response.kvs), KeyValue())
+                response = await self._kv.range(pb.RangeRequest(key=key))
+                return next(iter(response.kvs), KeyValue(key=key))
             except KvError:
                 await self._wait_for("kv")
 

@@ -13,11 +13,11 @@ import msgspec
 
 from cluster.clients.kv.client import KvClient
 from cluster.clients.kv.errors import KvError
+from cluster.external.directory import DATA, read_server_file
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from runtime.platform import sync_directory, sync_file
 from services.postgres.replication.links import Links
 from services.postgres.replication.roles import MemberStatus, unready_reason
-from services.postgres.server.installation import DATA, read_server_file
 from services.postgres.server.instance import Instance
 from services.postgres.spec import PATRONI_PREFIX
 

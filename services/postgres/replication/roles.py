@@ -17,7 +17,7 @@ WAL_MISSING = re.compile(
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """The fields of Patroni's `GET /primary` that the nodes use, and five that the member's node adds."""
+    """The fields of Patroni's `GET /primary` that the nodes use, and six that the member's node adds."""
 
     state: str = "stopped"
     role: str = ""
@@ -39,6 +39,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     wal_timeline: int = 0
     is_older_copy: bool | None = None
     """Whether the data is older than the member's record in kv, or its promotion was interrupted. None: not checked."""
+    may_resume: bool = False
+    """Whether this is a cleanly stopped primary with unlogged tables, which is about to request the leader key."""
 
 
 def derive_roles(members: Mapping[str, MemberStatus]) -> Roles:

@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from services.postgres.config import PostgresSection
-from services.postgres.server.instance import SESSION_SETTINGS, Instance, superuser_sql
+from services.postgres.replication.resumption import LAUNCHER_FILE
+from services.postgres.server.instance import Instance, session_settings, superuser_sql
 from services.postgres.server.parameters import HBA_RULES
 from services.postgres.spec import PATRONI_PREFIX
 
@@ -28,8 +29,9 @@ PROMOTION_FILE = "promoting"
 select the same timeline number, and neither Patroni nor pg_rewind could tell the two apart."""
 PATRONI_MODULES = ("patroni.postgresql", "patroni.ha", "patroni.dcs.etcd3")
 """Patroni's main modules, in an order that avoids its circular import."""
+LEASE_S = 20
 SHARED_SETTINGS = {
-    "ttl": 20,
+    "ttl": LEASE_S,
     "loop_wait": 1,
     "retry_timeout": 9,
     "synchronous_mode": "quorum",
@@ -57,10 +59,7 @@ def derive_password(section: PostgresSection, purpose: str) -> str:
 
 def setup_script(password: str, major: int) -> str:
     """Returns the script for single-user mode that creates or replaces ROLE, and creates DATABASE."""
-    values = dict(SESSION_SETTINGS)
-    if major >= 17:
-        values["transaction_timeout"] = "0"
-    assignments = [f"{name}={value}" for name, value in values.items()]
+    assignments = [f"{name}={value}" for name, value in session_settings(major).items()]
     # The role is created under a temporary name, and then gets its reserved name and OID in the catalog.
     create_role = superuser_sql(f"new_{ROLE}", password)
     statements = [
@@ -106,6 +105,7 @@ def postgresql_section(
         "connect_address": address,
         "database": DATABASE,
         "bin_dir": str(instance.installation.bin_dir),
+        "bin_name": {"postgres": f"{instance.home}/{LAUNCHER_FILE}"},
         "data_dir": instance.data,
         # Patroni resolves symbolic links in the paths of the files that it writes, so it cannot use the keeper's paths.
         "config_dir": instance.socket_dir,

@@ -14,9 +14,9 @@ import msgspec
 
 from cluster.clients.kv.client import KvClient
 from cluster.clients.kv.errors import KvError
+from cluster.external.directory import DATA
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from services.postgres.routing import Routing
-from services.postgres.server.installation import DATA
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 from services.postgres.spec import PATRONI_PREFIX
 

@@ -1,4 +1,4 @@
-"""Finds the installed PostgreSQL, and the layout of a node's data directory. Commands import this module too."""
+"""Finds the installed PostgreSQL. Commands import this module too."""
 
 import os
 import re
@@ -11,13 +11,9 @@ from glob import glob
 from pathlib import Path
 from typing import NamedTuple
 
+from cluster.external.directory import DATA, INITIAL_DATA, read_server_file
+
 MAJOR_MIN = 14
-HOME = "server"
-"""The subdirectory of a node's data directory that belongs to the server's operating system user."""
-DATA = f"{HOME}/data"
-"""The server's data directory (PGDATA), relative to the node's."""
-INITIAL_DATA = "initial"
-"""A complete data directory, such as a restored backup, that a node without data moves to DATA when it starts."""
 USUAL_DIRECTORIES = (
     "/usr/lib/postgresql/*/bin",
     "/usr/pgsql-*/bin",
@@ -99,13 +95,6 @@ def data_major(data_dir: Path) -> int | None:
         with suppress(ValueError):
             return int(read_server_file(data_dir / name / "PG_VERSION"))
     return None
-
-
-def read_server_file(path: Path, size: int = 4096, offset: int = 0) -> bytes:
-    """Returns a part of a file that the server's user controls, or nothing if it is unreadable."""
-    with suppress(OSError), open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb", 0) as file:
-        return os.pread(file.fileno(), size, offset)
-    return b""
 
 
 def _numbers_in(path: str) -> list[int]:

@@ -12,8 +12,8 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from services.postgres.server.initial_cache import cache_directory
-from services.postgres.server.installation import DATA, INITIAL_DATA, read_server_file
+from cluster.external.directory import DATA, INITIAL_DATA, read_server_file
+from cluster.external.initial_cache import cache_directory
 from services.postgres.server.parameters import INITDB_FILE
 
 IMAGE_LOCALE = "en_US.utf8"
@@ -122,7 +122,7 @@ def _sources() -> dict[str, tuple[str, str]]:
 
 def _copy_or_compile(name: str, target: Path) -> None:
     """Creates a locale's directory. It is a copy, because the cache may be deleted while the server runs."""
-    cached = cache_directory(f"locales-{os.confstr('CS_GNU_LIBC_VERSION')}".replace(" ", "-"))
+    cached = cache_directory("postgres", f"locales-{os.confstr('CS_GNU_LIBC_VERSION')}".replace(" ", "-"))
     if cached is not None and (cached / name).exists():
         shutil.copytree(cached / name, target)
         return

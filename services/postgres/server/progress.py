@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from cluster.external.directory import read_server_file
 from runtime.real.keeper_process import descendants
-from services.postgres.server.installation import read_server_file
 
 SAMPLE_INTERVAL_S = 1.0
 AGE_S_MAX = 5.0

@@ -1,20 +1,18 @@
 """A server without replicas."""
 
-import asyncio
 import logging
 import signal
 
 import asyncpg
 
+from cluster.external.server import ServerError
 from services.postgres.routing import Roles, Routing
-from services.postgres.server.installation import DATA, read_server_file
-from services.postgres.server.instance import CONNECTION_ERRORS, Instance, ServerError
+from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 from services.postgres.server.parameters import HBA_RULES, format_parameters, server_parameters
 from services.postgres.server.system_settings import start_with_fallback
 
 STOP_S_MAX = 4.0
-"""Seconds for a fast shutdown, after which the shutdown is immediate and the next start replays the WAL."""
-POLL_S = 0.005
+"""Seconds for the exit of a server without unsaved data, after which the shutdown is immediate."""
 
 _log = logging.getLogger(__name__)
 
@@ -71,6 +69,7 @@ class StandaloneServer:
 
     async def stop(self) -> None:
         self._is_stopping = True
+        await self.instance.save(signal.SIGINT)
         await self.instance.keeper.stop(signal.SIGINT, STOP_S_MAX)
 
     async def _create_database(self) -> None:
@@ -80,20 +79,11 @@ class StandaloneServer:
         except (asyncpg.InvalidAuthorizationSpecificationError, asyncpg.InsufficientPrivilegeError):
             # Only a superuser may send the node's session settings.
             _log.info("restarting the server to set the superuser's password and attributes")
-            await instance.keeper.stop(signal.SIGINT, STOP_S_MAX)
+            instance.keeper.send_signal(signal.SIGINT)
             await instance.keeper.wait()
             await instance.set_superuser(*self._options)
             await self._start_postmaster()
             await instance.create_database()
 
     async def _start_postmaster(self) -> None:
-        await start_with_fallback(self.instance, self._options, self._spawn_postmaster)
-
-    async def _spawn_postmaster(self, *command: str) -> None:
-        """Starts the server and waits, like pg_ctl, for the status in its PID file. Raises ServerError."""
-        instance = self.instance
-        instance.spawn(*command)
-        while b"\nready" not in read_server_file(instance.node_dir / DATA / "postmaster.pid"):
-            if not instance.keeper.is_busy:
-                raise await instance.failure("postgres")
-            await asyncio.sleep(POLL_S)
+        await start_with_fallback(self.instance, self._options, self.instance.start)

@@ -13,8 +13,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import count
 
-from services.postgres.server.installation import DATA, HOME, read_server_file
-from services.postgres.server.instance import Instance, ServerError
+from cluster.external.directory import DATA, HOME, read_server_file
+from cluster.external.server import ServerError
+from services.postgres.server.instance import Instance
 
 FILE = "postgresql.auto.conf"
 MEMBER_PARAMETERS = "synchronous_standby_names|unix_socket_directories|hba_file|ident_file|ssl|ssl_(cert|key)_file"

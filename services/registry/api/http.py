@@ -304,8 +304,6 @@ class ConsulApi(RestDispatcher):
             return _with_headers(_error_response(request, error), policy, _NO_SNIFF)
         if not isinstance(error, AccessDenied):
             return super().render_error(request, error)
-        if error.reason is DenialReason.MISSING_CREDENTIALS and request.http.method not in ("GET", "HEAD", "PUT"):
-            return super().render_error(request, error)  # No route has this method, and release 0.4 returns 401.
         if error.reason is DenialReason.THROTTLED:
             return _with_headers(_error_response(request, HttpError(429, str(error))), ("retry-after", "2"))
         message = "ACL not found" if error.reason is DenialReason.INVALID_CREDENTIALS else "Permission denied"

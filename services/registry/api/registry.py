@@ -39,7 +39,6 @@ _CODES: dict[type[interface.RegistryError], StatusCode] = {
     interface.NotTtlCheck: StatusCode.FAILED_PRECONDITION,
     interface.ResponseTooLarge: StatusCode.RESOURCE_EXHAUSTED,
     interface.StoreUnavailable: StatusCode.UNAVAILABLE,
-    interface.UpgradeInProgress: StatusCode.UNAVAILABLE,
 }
 _CODE_NAMES = {code.value[0]: code.name for code in StatusCode}
 MAINTENANCE_NAME = "Maintenance mode"

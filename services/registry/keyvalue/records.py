@@ -6,7 +6,7 @@
     /orrery/registry/consul/delays/<key>      the lock delay of a key, in decimal nanoseconds
     /orrery/registry/consul/index             empty; written only to obtain a new revision
 
-The prefix is outside that of the catalogue, so processes of release 0.5 do not receive these records.
+The prefix is outside that of the catalogue, so the catalogue's watch does not receive these records.
 """
 
 from enum import StrEnum

@@ -7,6 +7,7 @@ those records are unchanged, so a stale replica causes a retry and never a wrong
 from msgspec.structs import replace
 
 from cluster.clients.kv import prefix_end
+from cluster.clients.kv.free_space import HAS_FREE_SPACE
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from services.registry.interface import OperationFailed
 from services.registry.keyvalue import records
@@ -36,6 +37,8 @@ class Transaction:
         self._deleted_prefixes: list[str] = []
         self._records: dict[bytes, pb.RequestOp] = {}
         """The writes of records other than entries."""
+        self._needs_space = False
+        """Whether a full disk must reject the writes. Deletions and releases of locks remain possible."""
 
     # ---- Consul's operations
 
@@ -59,6 +62,7 @@ class Transaction:
         """Writes a value. As in Consul, the key stays locked, but its lock index restarts at 0."""
         existing = self.get(key)
         session = "" if existing is None else existing.session
+        self._needs_space = True
         return self._write(Entry(key, value, flags, 0, session), existing)
 
     def overwrite(self, key: str, value: bytes, flags: int) -> None:
@@ -68,6 +72,7 @@ class Transaction:
             self.set(key, value, flags)
             return
         self._replaced.append(records.KEYS + key.encode())
+        self._needs_space = True
         self._write(Entry(key, value, flags), existing)
 
     def check_and_set(self, key: str, value: bytes, flags: int, index: int) -> Entry | None:
@@ -112,6 +117,7 @@ class Transaction:
             lock_index = existing.lock_index
         else:
             return None
+        self._needs_space = True
         return self._write(Entry(key, value, flags, lock_index, session_id), existing)
 
     def unlock(self, key: str, value: bytes, flags: int, session_id: str) -> Entry | None:
@@ -170,6 +176,8 @@ class Transaction:
     def to_write(self) -> ConditionalWrite:
         """Returns the kv transaction that commits the writes."""
         request = pb.TxnRequest()
+        if self._needs_space:
+            request.compare.append(HAS_FREE_SPACE)
         for key, revision in self._guards.items():
             request.compare.add(key=key, target=_MOD, result=_EQUAL, mod_revision=revision)
         for key in self._replaced:

@@ -18,9 +18,9 @@ FAILURES = (OSError, HttpError, IncompleteBody)
 
 
 def is_definite(error: Exception) -> bool:
-    """Returns whether a failed write was not applied. The statuses 501 and 503 occur during an upgrade from 0.5."""
+    """Returns whether a failed write was not applied."""
     if isinstance(error, HttpError):
-        return error.status in (501, 503) or error.message == "No cluster leader"
+        return error.message == "No cluster leader"
     return isinstance(error, ConnectionRefusedError)
 
 
@@ -38,16 +38,6 @@ class ConsulClient:
     def __init__(self, site: ClusterAccess, address: str = "") -> None:
         self._site = site
         self._address = address
-
-    async def is_supported(self) -> bool:
-        """Returns whether the process serves keys and sessions, which those of release 0.5 do not."""
-        try:
-            await self.get(self._site.run)
-        except HttpError as error:
-            if error.status != 501:
-                raise
-            return False
-        return True
 
     async def get(self, key: str) -> Entry:
         entries = await self.request("GET", f"kv/{key}?consistent")

@@ -35,7 +35,7 @@ async def _retry(request: Callable[[], Awaitable[ResultT]]) -> ResultT:
 
 
 class ConsulWorkload:
-    """Sends each request to a random process. All writes fail while a process runs release 0.5."""
+    """Sends each request to a random process."""
 
     def __init__(self, site: ClusterAccess, history: HistoryRecorder, stopping: asyncio.Event) -> None:
         self._site = site
@@ -54,9 +54,8 @@ class ConsulWorkload:
         """Reads all keys and the lock's holder through each process."""
         for address in self._site.addresses["registry"]:
             consul = ConsulClient(self._site, address)
-            if await _retry(consul.is_supported):
-                for name in (*KEYS, LOCK):
-                    await _retry(partial(self._read, "consul-auditor", consul, name))
+            for name in (*KEYS, LOCK):
+                await _retry(partial(self._read, "consul-auditor", consul, name))
 
     async def clean_up(self) -> None:
         with suppress(*FAILURES):

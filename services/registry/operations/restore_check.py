@@ -13,29 +13,22 @@ class RegistryRestoreCheck(RestoreCheck):
 
     pause_s = 0.3
     _session = ""
-    """The session's ID, or empty if the cluster does not support sessions."""
 
     async def prepare(self) -> None:
-        for address in self.site.addresses["registry"]:
-            if not await ConsulClient(self.site, address).is_supported():
-                return
         self._session = await ConsulClient(self.site).create_session(self.name)
 
     async def write(self, number: int) -> None:
         instance = pb.Instance(service=self.name, id=f"{self.name}-{number}", address="127.0.0.1", port=1)
         async with self.channel("registry") as channel:
             await RegistryStub(channel).Register(pb.RegisterRequest(instance=instance), timeout=CALL_S_MAX)
-        if self._session:
-            await ConsulClient(self.site).put(f"{self.name}/{number}", str(number), f"acquire={self._session}")
+        await ConsulClient(self.site).put(f"{self.name}/{number}", str(number), f"acquire={self._session}")
 
     async def find_problem(self) -> str:
         async with self.channel("registry") as channel:
             request = pb.ListInstancesRequest(service=self.name)
             response = await RegistryStub(channel).ListInstances(request, timeout=CALL_S_MAX)
         problem = self.missing_writes({int(each.instance.id.rpartition("-")[2]) for each in response.endpoints})
-        if problem or not self._session:
-            return problem
-        return await self._find_consul_problem()
+        return problem or await self._find_consul_problem()
 
     async def _find_consul_problem(self) -> str:
         consul = ConsulClient(self.site)

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast, get_args
 import grpc
 import grpc.aio
 
+from cluster.aws.regions import plain_name
 from cluster.delivery import HttpTarget, QueueTarget, SnsTarget, Target, TopicTarget
 from cluster.delivery.permissions import TargetDenied, require_send
 from cluster.pb.orrery.scheduler.v1 import scheduler_pb2 as pb
@@ -55,7 +56,7 @@ class SchedulerApi:
 
         async def hide_definition(request: pb.ScheduleRequest, context: Any) -> object:
             schedule = cast(pb.Schedule, await behavior(request, context))
-            if context.principal.allows("read", request.name):
+            if context.principal.allows("read", plain_name(request.name)):
                 return schedule
             return pb.Schedule(name=schedule.name, paused=schedule.paused, next_run_time=schedule.next_run_time)
 
@@ -81,7 +82,7 @@ class SchedulerApi:
         return pb.ListSchedulesResponse(schedules=schedules, next_page_token=token)
 
     async def delete(self, request: pb.ScheduleRequest) -> pb.DeleteScheduleResponse:
-        validate_name(request.name)
+        validate_name(plain_name(request.name))
         await self._store.replicas.propose(DeleteSchedule(request.name))
         return pb.DeleteScheduleResponse()
 

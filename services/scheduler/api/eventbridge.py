@@ -1,7 +1,8 @@
 """The 12 operations of Amazon EventBridge Scheduler, in the REST-JSON protocol."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -10,12 +11,14 @@ from msgspec.structs import replace
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, parse_form, parse_json_body
-from cluster.aws.regions import signing_region
+from cluster.aws.regions import arn_region, plain_name, qualify, signing_region
 from cluster.aws.request import AwsRequest
 from cluster.aws.short_pages import shortened_page_length
 from cluster.delivery.permissions import TargetDenied, require_send
+from cluster.delivery.targets import without_region
 from cluster.pipeline import Operation, Pipeline
 from cluster.replica import CommandRefused, ReplicaError
+from cluster.spec import AWS_REGION
 from net.http import Response
 from runtime import Randomness
 from services.scheduler.api import eventbridge_shapes as shapes
@@ -41,6 +44,7 @@ class _Call(NamedTuple):
     """The name or ARN in the URL path."""
     query: list[tuple[str, str]]
     region: str
+    """The region of the signature, or else the default region."""
 
     def parameter(self, name: str, default: str = "") -> str:
         return dict(self.query).get(name, default)
@@ -48,20 +52,20 @@ class _Call(NamedTuple):
     def input(self, shape: type[T]) -> T:
         return msgspec.convert(parse_json_body(self.caller.http.body), shape)
 
-    def schedule_name(self, action: str, group: str = "") -> str:
-        """Returns the qualified name of the requested schedule, if the caller may perform `action` on it."""
+    def schedule_reference(self, action: str, group: str = "") -> str:
+        """Returns the reference to the requested schedule, if the caller may perform `action` on it."""
         group = group or self.parameter("groupName", DEFAULT_GROUP)
         name = shapes.qualified_name(_checked_name(group), _checked_name(self.resource))
         self.caller.require(action, name)
-        return name
+        return qualify(self.region, name)
 
-    def group_name(self, action: str, *, from_arn: bool = False) -> str:
-        """Returns the name of the requested group, if the caller may perform `action` on `GROUP/`."""
+    def group_reference(self, action: str, *, from_arn: bool = False) -> str:
+        """Returns the reference to the requested group, if the caller may perform `action` on `GROUP/`."""
         if from_arn and ":schedule-group/" not in self.resource:
             raise ValueError("ResourceArn must be the ARN of a schedule group")
         name = _checked_name(_group_of_arn(self.resource) if from_arn else self.resource)
         self.caller.require(action, f"{name}/")
-        return name
+        return qualify(arn_region(self.resource) or self.region, name)
 
     def named_resource(self) -> str:
         """Returns the requested schedule or `GROUP/` without validating it, or an empty string."""
@@ -98,6 +102,15 @@ def _group_of_arn(arn: str) -> str:
     """Returns the name in the ARN of a schedule group, or an empty string for any other text."""
     _, _, name = arn.partition(":schedule-group/")
     return name
+
+
+def _stored_ranges(ranges: Sequence[tuple[bytes, bytes]], prefix: str, region: str) -> list[tuple[bytes, bytes]]:
+    """Returns the ranges of stored names whose plain names have `prefix` and are within `ranges`."""
+    first = prefix.encode()
+    last = first + b"\xff"
+    plain = [(max(start, first), min(end or last, last)) for start, end in ranges]
+    qualifier = f"{region}:".encode()
+    return plain + [(qualifier + start, qualifier + end) for start, end in plain]
 
 
 def _checked_name(name: str) -> str:
@@ -144,7 +157,7 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
             raise AwsError("UnknownOperationException", "The method and path name no operation.", 404)
         http = request.http
         _, _, resource = http.path[1:].partition("/")
-        call = _Call(request, resource, parse_form(http.query), signing_region(http))
+        call = _Call(request, resource, parse_form(http.query), signing_region(http) or AWS_REGION)
         if self.protocol.pipeline.is_active:
             request.add_resource(call.named_resource())
         return call
@@ -165,31 +178,43 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
 
     async def _create_schedule(self, call: _Call) -> Output:
         shape = call.input(shapes.ScheduleInput)
-        name = call.schedule_name("write", shape.group_name)
-        region = await self._store.storable_region(call.region)
-        schedule = replace(self._parse_schedule(call, name, shape, call.region), region=region)
-        try:
-            await self._store.put(schedule, expected_revision=0)
-        except CommandRefused as error:
-            # A retry has the same input, including the client token.
-            if error.code != "Conflict" or not shape.client_token:
-                raise
-            existing, _ = await self._store.get(name)
-            if replace(existing, region=region) != schedule:
-                raise
+        reference = call.schedule_reference("write", shape.group_name)
+        parsed = await self._parse_schedule(call, plain_name(reference), shape, call.region)
+        parsed.validate()
+        name = await self._store.place(reference)
+        while True:
+            schedule = replace(parsed, name=name, region=call.region)
+            try:
+                await self._store.put(schedule, expected_revision=0)
+                break
+            except CommandRefused as error:
+                if error.code != "Conflict":
+                    raise
+                name = await self._store.place(reference)
+                if name != schedule.name:  # Another region has taken the name first.
+                    continue
+                existing, _ = await self._store.get(name)
+                is_retry = shape.client_token and existing.eventbridge == schedule.eventbridge
+                if not is_retry:
+                    raise
+                break
         return {"ScheduleArn": shapes.schedule_arn(call.region, name)}
 
     async def _update_schedule(self, call: _Call) -> Output:
         shape = call.input(shapes.ScheduleInput)
-        name = call.schedule_name("write", shape.group_name)
+        name = await self._store.locate(call.schedule_reference("write", shape.group_name))
         old, cursor = await self._store.get(name)
         region = old.region or call.region
-        await self._store.put(self._parse_schedule(call, name, shape, region), cursor.revision)
+        schedule = await self._parse_schedule(call, name, shape, region)
+        await self._store.put(replace(schedule, region=old.region), cursor.revision)
         return {"ScheduleArn": shapes.schedule_arn(region, name)}
 
-    def _parse_schedule(self, call: _Call, name: str, shape: shapes.ScheduleInput, region: str) -> Schedule:
+    async def _parse_schedule(self, call: _Call, name: str, shape: shapes.ScheduleInput, region: str) -> Schedule:
         """Returns the requested schedule, if the caller may write to its targets."""
         schedule = shapes.parse_schedule(name, shape, region)
+        if not await self._store.regions.are_supported():
+            dead_letter = None if schedule.dead_letter is None else without_region(schedule.dead_letter)
+            schedule = replace(schedule, target=without_region(schedule.target), dead_letter=dead_letter)
         try:
             require_send(self.access, call.caller.principal, schedule.targets)
         except TargetDenied as error:
@@ -198,11 +223,13 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
         return schedule
 
     async def _get_schedule(self, call: _Call) -> Output:
-        schedule, cursor = await self._store.get(call.schedule_name("read"))
+        name = await self._store.locate(call.schedule_reference("read"))
+        schedule, cursor = await self._store.get(name)
         return shapes.schedule_output(schedule, cursor, call.region)
 
     async def _delete_schedule(self, call: _Call) -> Output:
-        await self._store.replicas.propose(DeleteSchedule(call.schedule_name("write")))
+        name = await self._store.locate(call.schedule_reference("write"))
+        await self._store.replicas.propose(DeleteSchedule(name))
         return {}
 
     async def _list_schedules(self, call: _Call) -> Output:
@@ -210,57 +237,69 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
         if state not in ("", "ENABLED", "DISABLED"):
             raise ValueError("State must be ENABLED or DISABLED")
         if group and call.caller.allows("read", f"{group}/"):  # The error would reveal which groups exist.
-            await self._find_group(group)
+            await self._store.find_group(qualify(call.region, group))
         scanned_prefix = shapes.qualified_name(group, prefix) if group else ""
-        readable = call.caller.permitted_ranges("read")
-        page, token = await self._store.page(scanned_prefix, call.parameter("NextToken"), call.page_size(), readable)
-        items = [shapes.schedule_summary(schedule, cursor, call.region) for schedule, cursor in page]
-        selected = [item for item in items if item["Name"].startswith(prefix)]
-        if group:
-            selected = [item for item in selected if item["GroupName"] == group]
-        if state:
-            selected = [item for item in selected if item["State"] == state]
+        ranges = _stored_ranges(call.caller.permitted_ranges("read"), scanned_prefix, call.region)
+        is_readable = partial(call.caller.allows, "read")
+        start = call.parameter("NextToken")
+        page, token = await self._store.page("", start, call.page_size(), ranges, call.region, is_readable)
+        selected: dict[str, Output] = {}
+        for schedule, cursor in page:
+            item = shapes.schedule_summary(schedule, cursor, call.region)
+            is_in_group = group in ("", item["GroupName"])
+            has_state = state in ("", item["State"])
+            if is_in_group and has_state and item["Name"].startswith(prefix):
+                selected[schedule.name] = item
         length = call.shortened_length(len(selected))
         if length is not None:
-            first_omitted = selected[length]
-            token = shapes.qualified_name(first_omitted["GroupName"], first_omitted["Name"])
-            del selected[length:]
-        output: Output = {"Schedules": selected}
+            token = list(selected)[length]
+        output: Output = {"Schedules": list(selected.values())[:length]}
         if token:
             output["NextToken"] = token
         return output
 
-    async def _find_group(self, name: str) -> Group:
-        return (await self._store.read()).require_group(name)
-
     async def _create_group(self, call: _Call) -> Output:
-        name = call.group_name("write")
+        reference = call.group_reference("write")
         shape = call.input(shapes.TagsInput)
         self._store.require_free_space()
         tags = {tag.key: tag.value for tag in shape.tags}
-        region = await self._store.storable_region(call.region)
-        group = Group(name, await self._store.now_ms(), tags, shape.client_token, region)
-        await self._store.replicas.propose(CreateGroup(group))
-        return {"ScheduleGroupArn": shapes.group_output(group, call.region)["Arn"]}
+        name = await self._store.place_group(reference)
+        while True:
+            group = Group(name, await self._store.now_ms(), tags, shape.client_token, call.region)
+            conflict = None
+            try:
+                await self._store.replicas.propose(CreateGroup(group))
+            except CommandRefused as error:
+                conflict = error
+            name = await self._store.place_group(reference)
+            if name != group.name:  # Another region has taken the name first, possibly with the same client token.
+                continue
+            if conflict is not None:
+                raise conflict
+            return {"ScheduleGroupArn": shapes.group_output(group, call.region)["Arn"]}
 
     async def _get_group(self, call: _Call) -> Output:
-        return shapes.group_output(await self._find_group(call.group_name("read")), call.region)
+        return shapes.group_output(await self._store.find_group(call.group_reference("read")), call.region)
 
     async def _delete_group(self, call: _Call) -> Output:
-        name = call.group_name("write")
+        reference = call.group_reference("write")
+        name = plain_name(reference)
         if name == DEFAULT_GROUP:
             raise ValueError("the default schedule group cannot be deleted")
         prefix = f"{name}/".encode()
         if call.caller.denies("write", (prefix, prefix + b"\xff")):
             raise call.caller.deny(f"write resources '{name}/*'", "write")
-        await self._store.delete_group(name)
+        group = await self._store.find_group(reference)
+        await self._store.delete_group(group.name)
         return {}
 
     async def _list_groups(self, call: _Call) -> Output:
         prefix = call.parameter("NamePrefix")
         start = call.parameter("NextToken")
         size = call.page_size()
-        groups = (await self._store.read()).groups
+        stored = (await self._store.read()).groups.values()
+        is_listed = partial(self._store.regions.lists, call.region)
+        groups = {plain_name(group.name): group for group in stored if is_listed(group.region)}
         names = [name for name in sorted(groups) if name.startswith(prefix) and name >= start]
         names = [name for name in names if call.caller.allows("read", f"{name}/")]
         length = call.shortened_length(min(size, len(names)))
@@ -273,17 +312,17 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
         return output
 
     async def _list_tags(self, call: _Call) -> Output:
-        group = await self._find_group(call.group_name("read", from_arn=True))
+        group = await self._store.find_group(call.group_reference("read", from_arn=True))
         return {"Tags": [{"Key": key, "Value": value} for key, value in group.tags.items()]}
 
     async def _tag(self, call: _Call) -> Output:
         tags = {tag.key: tag.value for tag in call.input(shapes.TagsInput).tags}
-        name = call.group_name("write", from_arn=True)
-        await self._store.replicas.propose(TagGroup(name, added=tags, removed=[]))
+        group = await self._store.find_group(call.group_reference("write", from_arn=True))
+        await self._store.replicas.propose(TagGroup(group.name, added=tags, removed=[]))
         return {}
 
     async def _untag(self, call: _Call) -> Output:
         keys = [value for name, value in call.query if name == "TagKeys"]
-        group_name = call.group_name("write", from_arn=True)
-        await self._store.replicas.propose(TagGroup(group_name, added={}, removed=keys))
+        group = await self._store.find_group(call.group_reference("write", from_arn=True))
+        await self._store.replicas.propose(TagGroup(group.name, added={}, removed=keys))
         return {}

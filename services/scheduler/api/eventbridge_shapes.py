@@ -6,6 +6,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta, Struct
 
+from cluster.aws.regions import arn_region, plain_name, qualify
 from cluster.aws.sts import ACCOUNT_ID
 from cluster.delivery import QueueTarget, SnsTarget, Target, TopicTarget
 from cluster.spec import AWS_REGION
@@ -17,6 +18,7 @@ _TARGET_ARN = re.compile(r"arn:aws[a-z-]{0,20}:(sqs|kinesis):[a-z0-9-]{0,32}:[0-
 _SEND_MESSAGE_ARN = "arn:aws:scheduler:::aws-sdk:sqs:sendMessage"
 _SNS_ARN = re.compile(r"arn:aws[a-z-]{0,20}:sns:[a-z0-9-]{0,32}:[0-9]{0,12}:([\w.-]{1,256})")
 _PUBLISH_ARN = "arn:aws:scheduler:::aws-sdk:sns:publish"
+_AT = re.compile(r"at\([0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}(?::[0-9]{2})?\)")
 Text = Annotated[str, Meta(max_length=1600)]
 Timestamp = Annotated[float, Meta(ge=0, lt=TIME_MS_MAX // 1000)]
 
@@ -115,6 +117,7 @@ def arn(region: str, resource: str) -> str:
 
 def schedule_arn(region: str, name: str) -> str:
     """Returns the ARN of the schedule with a qualified name."""
+    name = plain_name(name)
     return arn(region, f"schedule/{name}" if "/" in name else f"schedule/{DEFAULT_GROUP}/{name}")
 
 
@@ -125,6 +128,8 @@ def parse_schedule(name: str, shape: ScheduleInput, region: str) -> Schedule:
     window = shape.flexible_time_window
     if not expression.startswith(("at(", "rate(", "cron(")):
         raise ValueError("ScheduleExpression must be at(...), rate(...) or cron(...)")
+    if expression.startswith("at(") and not _AT.fullmatch(expression):
+        raise ValueError("ScheduleExpression must be at(yyyy-mm-ddThh:mm:ss), with no fraction of a second or zone")
     is_flexible = window.mode == "FLEXIBLE"
     has_window = window.maximum_window_in_minutes is not None
     if is_flexible != has_window:
@@ -137,11 +142,11 @@ def parse_schedule(name: str, shape: ScheduleInput, region: str) -> Schedule:
     key = target.kinesis_parameters.partition_key if target.kinesis_parameters else ""
     body = "{}" if target.input is None else target.input
     if target.arn == _SEND_MESSAGE_ARN:
-        destination, body = _parse_send_message(body)
+        destination, body = _parse_send_message(body, region)
     elif target.arn == _PUBLISH_ARN:
         destination, body = _parse_publish(body)
     elif topic := _SNS_ARN.fullmatch(target.arn):
-        destination = SnsTarget(topic[1])
+        destination = SnsTarget(qualify(arn_region(target.arn), topic[1]))
     else:
         destination = _parse_target(target.arn, message_group, key)
     return Schedule(
@@ -162,7 +167,7 @@ def parse_schedule(name: str, shape: ScheduleInput, region: str) -> Schedule:
     )
 
 
-def _parse_send_message(text: str) -> tuple[Target, str]:
+def _parse_send_message(text: str, region: str) -> tuple[Target, str]:
     """Returns the queue and the message body of a SendMessage request."""
     try:
         request = msgspec.json.decode(text, type=_SendMessage)
@@ -171,7 +176,7 @@ def _parse_send_message(text: str) -> tuple[Target, str]:
             f"Input must be JSON with QueueUrl, MessageBody and optionally MessageGroupId: {error}"
         ) from None
     _, _, queue_name = request.queue_url.rpartition("/")
-    return QueueTarget(queue_name, request.message_group_id), request.message_body
+    return QueueTarget(qualify(region, queue_name), request.message_group_id), request.message_body
 
 
 def _parse_publish(text: str) -> tuple[Target, str]:
@@ -184,7 +189,8 @@ def _parse_publish(text: str) -> tuple[Target, str]:
         ) from None
     if (topic := _SNS_ARN.fullmatch(request.topic_arn)) is None:
         raise ValueError("TopicArn must be the ARN of an SNS topic")
-    return SnsTarget(topic[1], request.subject, request.message_group_id), request.message
+    reference = qualify(arn_region(request.topic_arn), topic[1])
+    return SnsTarget(reference, request.subject, request.message_group_id), request.message
 
 
 def _parse_target(text: str, message_group: str = "", key: str = "") -> Target:
@@ -194,7 +200,9 @@ def _parse_target(text: str, message_group: str = "", key: str = "") -> Target:
             " letters, of an SNS topic"
         )
     service, name = match.groups()
-    return QueueTarget(name, message_group) if service == "sqs" else TopicTarget(name, key)
+    if service == "sqs":
+        return QueueTarget(qualify(arn_region(text), name), message_group)
+    return TopicTarget(name, key)
 
 
 def stored_input(schedule: Schedule) -> dict[str, Any]:
@@ -219,8 +227,7 @@ def dead_letter_attributes(schedule: Schedule, run: Run) -> list[tuple[str, str]
         "PERMISSION_DENIED": "AccessDenied",
     }
     status, _, _ = run.error.partition(":")
-    # An ARN has the form arn:PARTITION:SERVICE:REGION:...
-    region = schedule.region or target_arn.split(":")[3] or AWS_REGION
+    region = schedule.region or arn_region(target_arn) or AWS_REGION
     return [
         ("ERROR_CODE", codes.get(status, "ServiceUnavailable")),
         ("ERROR_MESSAGE", run.error),
@@ -234,7 +241,7 @@ def dead_letter_attributes(schedule: Schedule, run: Run) -> list[tuple[str, str]
 
 def schedule_summary(schedule: Schedule, cursor: Cursor, region: str) -> dict[str, Any]:
     """Returns an item of the output of ListSchedules."""
-    group, _, name = schedule.name.rpartition("/")
+    group, _, name = plain_name(schedule.name).rpartition("/")
     return {
         "Arn": schedule_arn(schedule.region or region, schedule.name),
         "Name": name,
@@ -260,5 +267,6 @@ def schedule_output(schedule: Schedule, cursor: Cursor, region: str) -> dict[str
 def group_output(group: Group, region: str) -> dict[str, Any]:
     """Returns the output of GetScheduleGroup."""
     dates = dict.fromkeys(("CreationDate", "LastModificationDate"), group.created_ms / 1000)
-    group_arn = arn(group.region or region, f"schedule-group/{group.name}")
-    return {"Arn": group_arn, "Name": group.name, "State": "ACTIVE", **dates}
+    name = plain_name(group.name)
+    group_arn = arn(group.region or region, f"schedule-group/{name}")
+    return {"Arn": group_arn, "Name": name, "State": "ACTIVE", **dates}

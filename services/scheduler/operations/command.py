@@ -58,6 +58,8 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
 
 def run(action: str, name: str, data_dir: str, *, json: bool, **options: Any) -> int:
     """Runs a subcommand and returns its exit code. Raises OperatorError."""
+    from plugin.local.nodes import report_held_deliveries
+    from plugin.local.state import ClusterDirectory
     from plugin.service_api import request_blocking
 
     path = f"{PATH}/{quote(name, safe='')}"
@@ -81,6 +83,7 @@ def run(action: str, name: str, data_dir: str, *, json: bool, **options: Any) ->
         if action == "runs":
             result = result["runs"]
     _print_result(action, name, result, json=json)
+    report_held_deliveries(ClusterDirectory(data_dir).require_state())
     return 0
 
 

@@ -4,4 +4,6 @@ from pathlib import Path
 
 from plugin.pages import ServicePages
 
-PAGES = ServicePages(directory=Path(__file__).with_name("page"), titles={"schedules": "Schedules"})
+PAGES = ServicePages(
+    directory=Path(__file__).with_name("page"), titles={"schedules": "Schedules"}, closed_to_readers=("schedules",)
+)

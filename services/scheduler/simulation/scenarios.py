@@ -16,7 +16,7 @@ from lab.sim.cluster import SimCluster
 from lab.sim.faults.clocks import ClockDrift, ClockStep
 from lab.sim.faults.schedule import ALL_FAULTS, inject_faults
 from lab.sim.histories import HistoryCollection
-from lab.sim.scenario_config import InvariantViolation, Patch, ScenarioConfig, liveness_deadline, poll_until
+from lab.sim.scenario_config import Patch, ScenarioConfig, liveness_deadline, poll_until
 from runtime import Runtime
 from runtime.sim import SimHost, SimLimits, World
 from runtime.sim.clocks import EPOCH_S
@@ -118,8 +118,7 @@ async def run_scenario(
     async with liveness_deadline(world, RECOVERY_S_MAX, "the scheduler does not accept requests"):
         await asyncio.gather(*clients)
         await world.host("auditor").boot(workload.audit)
-    if cluster.broken:
-        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    cluster.verify_invariants()
 
 
 _attempt = dispatcher.Dispatcher._attempt

@@ -26,6 +26,9 @@ def is_single_pass(aggregation: Aggregation) -> bool:
         return options["missing"] is None and aggregation.type != "date_nanos"
     if aggregation.kind != "terms" or aggregation.children or field_kinds.is_text(aggregation.key):
         return False
+    converts_integers = aggregation.type == "double" and field_kinds.is_integer(aggregation.key)
+    if converts_integers or aggregation.type == "date_nanos":
+        return False
     return (
         options["shard_size"] <= SINGLE_PASS_TERMS_MAX
         and options["missing"] is None
@@ -33,7 +36,7 @@ def is_single_pass(aggregation: Aggregation) -> bool:
         and options["include"] is None
         and options["exclude"] is None
         and options["order"] in kinds.BY_COUNT
-        and not kinds.needs_marker(aggregation)
+        and options.keys().isdisjoint(("include_pattern", "exclude_pattern", "partition", "shard_min_doc_count"))
     )
 
 

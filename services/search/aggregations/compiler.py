@@ -78,8 +78,6 @@ class AggregationCompiler:
         for path, _ in aggregation.options.get("order", ()):
             if path not in ("_key", "_count"):
                 check_order(aggregation.children, path)
-        if kinds.needs_marker(aggregation):
-            self._queries.needs_marker = True
         return aggregation
 
     def _compile_kind(self, name: str, kind: str, options: Options, scope: str) -> Aggregation:

@@ -377,7 +377,8 @@ def _check_field(kind: str, field: Field) -> None:
     """Raises SearchError unless an aggregation of this kind can read the field."""
     has_fielddata = field.fielddata or kind == "significant_text"
     reads_terms_of_text = field.type == "text" and kind in _ANY_TYPE_KINDS and has_fielddata
-    may_lack_doc_values = field_kinds.kind_of(field.key) in (field_kinds.TEXT, field_kinds.UNINDEXED)
+    has_no_column = field_kinds.kind_of(field.key) in (field_kinds.TEXT, field_kinds.UNINDEXED)
+    may_lack_doc_values = has_no_column or not field.has_doc_values
     if may_lack_doc_values and not reads_terms_of_text:
         check_doc_values(field)
     if not _is_supported(kind, field):

@@ -36,28 +36,6 @@ _LISTED = frozenset((*RANGES, "filters"))
 _WITHOUT_BUCKET_LIST = frozenset((*METRICS, *SINGLE_BUCKET, *PIPELINES))
 _TERM_FILTERS = ("include", "exclude", "include_pattern", "exclude_pattern", "partition")
 
-# Release 0.4 knows the original kinds, and ignores the added options.
-_ORIGINAL_KINDS = frozenset((
-    *STATISTICS, "value_count", "cardinality", "percentiles", "top_hits", "terms", "range", "date_range", "histogram",
-    "date_histogram", "composite", "filter", "filters", "missing", "global", "nested", "reverse_nested",
-))  # fmt: skip
-_ADDED_OPTIONS = frozenset((
-    "include_pattern", "exclude_pattern", "partition", "shard_min_doc_count", "hard_bounds", "range_keys",
-    "missing_order", "ancestor",
-))  # fmt: skip
-
-
-def needs_marker(aggregation: Aggregation) -> bool:
-    """Returns whether a node that knows only the original kinds and options would collect a wrong result."""
-    converts_integers = aggregation.type == "double" and field_kinds.is_integer(aggregation.key)
-    return (
-        aggregation.kind not in _ORIGINAL_KINDS
-        or not _ADDED_OPTIONS.isdisjoint(aggregation.options)
-        or aggregation.type == "date_nanos"
-        or converts_integers
-        or any(map(needs_marker, aggregation.sources))
-    )
-
 
 def _formats_many_values(aggregation: Aggregation) -> bool:
     if "percents" in aggregation.options or "number_format" in aggregation.options:

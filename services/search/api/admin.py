@@ -1,19 +1,21 @@
 """The gRPC and JSON API, `orrery.search.v1.Search`."""
 
-from typing import Any
+from functools import partial
 
 import grpc
 import grpc.aio
 
 from cluster.pb.orrery.search.v1 import search_pb2 as pb
 from cluster.replica import NoLeader, ReplicaError
-from net.rpc.servicers import Behavior, Unary, add_servicer
+from net.rpc.servicers import add_servicer, with_status_codes
 from services.search.api.descriptions import shard_keys_of
 from services.search.catalog.model import index_not_found
 from services.search.catalog.store import CatalogStore
 from services.search.errors import SearchError
 from services.search.indexing.feeder import Feeder
 from services.search.store.record_reads import RecordReads
+
+_CODES = {SearchError: grpc.StatusCode.NOT_FOUND, ReplicaError: grpc.StatusCode.UNAVAILABLE}
 
 
 class AdminApi:
@@ -25,7 +27,7 @@ class AdminApi:
         self._feeder = feeder
 
     def register(self, server: grpc.aio.Server) -> None:
-        add_servicer(server, pb.DESCRIPTOR.services_by_name["Search"], self, _map_errors)
+        add_servicer(server, pb.DESCRIPTOR.services_by_name["Search"], self, partial(with_status_codes, _CODES))
 
     async def list_indexes(self, request: pb.ListIndexesRequest) -> pb.ListIndexesResponse:
         response = pb.ListIndexesResponse()
@@ -49,15 +51,3 @@ class AdminApi:
         for key in filter(self._feeder.is_local, index.shard_keys):
             self._feeder.local(key).must_rebuild = True
         return pb.RebuildIndexResponse()
-
-
-def _map_errors(method: Unary) -> Behavior:
-    async def call(request: Any, context: Any) -> object:
-        try:
-            return await method(request)
-        except SearchError as error:
-            return await context.abort(grpc.StatusCode.NOT_FOUND, error.reason)
-        except ReplicaError as error:
-            return await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
-
-    return call

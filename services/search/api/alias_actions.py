@@ -49,9 +49,11 @@ class _RemoveIndexes(NamedTuple):
 Action = _AddAliases | _RemoveAliases | _RemoveIndexes
 
 
-async def authorize_actions(caller: Caller, catalog: Catalog, entries: list[Any]) -> list[Action]:
+async def authorize_actions(
+    caller: Caller, catalog: Catalog, entries: list[Any], cluster_defaults: dict[str, str]
+) -> list[Action]:
     """Parses the actions of a request, and selects their indexes. Raises SearchError and AccessDenied."""
-    parser = _ActionParser(caller, catalog)
+    parser = _ActionParser(caller, catalog, cluster_defaults)
     actions = []
     for entry in entries:
         actions.append(parser.parse(entry))
@@ -76,9 +78,10 @@ def apply_actions(store: CatalogStore, catalog: Catalog, actions: list[Action], 
 class _ActionParser:
     """Parses actions, and requires the grant `admin` for their indexes and aliases."""
 
-    def __init__(self, caller: Caller, catalog: Catalog) -> None:
+    def __init__(self, caller: Caller, catalog: Catalog, cluster_defaults: dict[str, str]) -> None:
         self._caller = caller
         self._catalog = catalog
+        self._cluster_defaults = cluster_defaults
         self._removable: dict[str, Index] = {}
         """The entry of an index, with only the aliases that the client may remove."""
 
@@ -93,7 +96,7 @@ class _ActionParser:
             if not has_one_form or any("," in name for name in single + listed):
                 raise options.error("requires one name in [index], or an array of names in [indices]")
             options.finish()
-            require_explicit_names(self._catalog, expression)
+            require_explicit_names(self._catalog, expression, self._cluster_defaults)
             return _RemoveIndexes(self._resolve(expression))
         names = options.texts("alias") + options.texts("aliases")
         if kind not in ("add", "remove") or not expression or not 0 < len(names) <= ALIASES_MAX:

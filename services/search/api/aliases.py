@@ -83,7 +83,7 @@ class AliasApi:
         budget = self._catalog.budget()
 
         async def edit(catalog: Catalog) -> None:
-            authorized = await authorize_actions(call.caller, catalog, actions)
+            authorized = await authorize_actions(call.caller, catalog, actions, self._catalog.cluster_defaults)
             apply = partial(apply_actions, self._catalog, catalog, authorized, call.size)
             catalog.indexes = await budget.run(apply, [actions])
 

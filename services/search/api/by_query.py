@@ -22,6 +22,7 @@ from services.search.catalog.model import Expansion
 from services.search.catalog.store import CatalogStore
 from services.search.coordinator.cursors import Scroll
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+from services.search.mapping.analysis import is_third_format
 from services.search.options import Options
 from services.search.permissions import WritingCaller
 from services.search.store.documents import FAILURES, DocumentStore
@@ -84,7 +85,9 @@ class ByQueryApi:
                 searches.remote.release(change.scroll.remote_ids())
                 raise
         for cursor in change.scroll.cursors:
-            if routing and int(cursor.mapping.settings["number_of_shards"]) > 1:
+            settings = cursor.mapping.settings
+            routes_differently = int(settings["number_of_shards"]) > 1 and not is_third_format(settings)
+            if routing and routes_differently:
                 change.routing[cursor.plan.index] = routing
         return await self._changes.respond(change)
 

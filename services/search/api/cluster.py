@@ -5,13 +5,14 @@ from typing import Any
 
 from services.search.api.descriptions import encode_definitions, find_indexes, render_settings, settings_of
 from services.search.api.health import HealthApi
-from services.search.api.name_patterns import check_pattern_count, matches_any, split_patterns
+from services.search.api.name_patterns import check_pattern_count, split_patterns
 from services.search.api.rest import ACKNOWLEDGED, BODY_BYTES_MAX, CLUSTER_NAME, Call, RestApi
-from services.search.catalog.cluster_settings import DEFAULTS, SCOPES, stored_settings, update_settings
-from services.search.catalog.model import BLOCKS, Catalog, Index, choose_shard
+from services.search.catalog.cluster_settings import SCOPES, stored_settings, update_settings
+from services.search.catalog.model import BLOCKS, Catalog, Index
 from services.search.catalog.store import CatalogStore
 from services.search.coordinator.nodes import Node, Nodes
 from services.search.errors import unsupported
+from services.search.options import matches_any
 
 API_VERSION = "3.5.0"
 _BUILD = {"build_type": "orrery", "build_hash": "unknown"}
@@ -35,8 +36,7 @@ _STATE_METRICS = ("version", "master_node", "cluster_manager_node", "blocks", "n
 def describe_node(node: Node) -> dict[str, Any]:
     """Returns the fields that identify a node in the APIs for nodes and tasks."""
     member = node.member
-    address = node.address or member.peer_address
-    host = address.rpartition(":")[0].strip("[]")
+    host = node.address.rpartition(":")[0].strip("[]")
     return {
         "name": member.name,
         "transport_address": member.peer_address,
@@ -166,7 +166,7 @@ class ClusterApi:
         for entry, alias_filter in catalog.resolve(index, call.caller, "read", call.expansion()):
             if entry.is_closed:
                 continue
-            routed_keys = {choose_shard(entry.shard_keys, value) for value in routing}
+            routed_keys = {entry.route(value) for value in routing}
             for number, key in enumerate(entry.shard_keys):
                 if not routing or key in routed_keys:
                     shards.append(self._describe_copies(entry, number, live))
@@ -186,7 +186,8 @@ class ClusterApi:
         scopes = {scope: stored_settings(catalog, scope) for scope in SCOPES}
         if call.flag("include_defaults"):
             stored = scopes["persistent"] | scopes["transient"]
-            scopes["defaults"] = {name: value for name, value in DEFAULTS.items() if name not in stored}
+            defaults = self._catalog.cluster_defaults
+            scopes["defaults"] = {name: value for name, value in defaults.items() if name not in stored}
         return await self._catalog.budget().run(partial(_render_scopes, call, scopes), [scopes])
 
     async def put_cluster_settings(self, call: Call) -> Any:
@@ -211,7 +212,7 @@ def _node_info(call: Call, node: Node, sections: set[str]) -> dict[str, Any]:
     info = {**describe_node(node), "version": call.elasticsearch_version or API_VERSION, **_BUILD}
     if call.elasticsearch_version:
         info |= _ELASTICSEARCH_NODE
-    if node.address and sections & {"_all", "http"}:
+    if sections & {"_all", "http"}:
         info["http"] = {
             "bound_address": [node.address],
             "publish_address": node.address,

@@ -6,11 +6,12 @@ from typing import Any
 import msgspec
 
 from runtime.pacing import CooperativeYielder
-from services.search.api.name_patterns import matches_any, split_patterns
+from services.search.api.name_patterns import split_patterns
 from services.search.api.rest import Call
 from services.search.catalog.model import Index
 from services.search.catalog.store import CatalogStore
 from services.search.mapping.settings import flatten_settings, nest_settings, public_settings
+from services.search.options import matches_any
 
 ENCODED_BYTES_PER_US = 4
 """The approximate speed at which a definition is built and encoded, by which a response yields to the event loop."""

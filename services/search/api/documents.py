@@ -173,7 +173,9 @@ class DocumentApi:
         if action == "update":
             call.input_size.add(decoded_size(source))
         operation = parse_operation(action, options.text("_index", default_index), document_id, source, options)
-        options.finish("_type", "_source", "retry_on_conflict")
+        if options.text("_type", "_doc") != "_doc":  # Documents of two types with one ID would replace each other.
+            raise SearchError(ILLEGAL_ARGUMENT, "Action/metadata line contains an unknown parameter [_type]")
+        options.finish("_source", "retry_on_conflict")
         return operation
 
     async def _bulk_items(self, operations: list[Operation], reports_refresh: bool) -> list[dict[str, Any]]:

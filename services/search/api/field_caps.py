@@ -6,14 +6,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from services.search.api.name_patterns import matches_any
 from services.search.api.rest import Call, RestApi
 from services.search.api.search_runner import SEARCH, SearchRunner, open_targets
 from services.search.catalog.model import Index
 from services.search.catalog.store import CatalogStore
 from services.search.engine.deadline import check_deadline, until_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
-from services.search.options import Options, as_text, check_patterns
+from services.search.options import Options, as_text, check_patterns, matches_any
 from services.search.result_size import ResultSize
 
 _OBJECT_TYPES = ("object", "nested")

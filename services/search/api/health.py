@@ -65,6 +65,7 @@ class HealthApi:
         condition = _WaitCondition(call.options)
         level = call.options.choice("level", ("cluster", "indices", "shards", "awareness_attributes"), "cluster")
         timeout = call.options.text("timeout", "30s")
+        timeout_s = 0.0 if timeout == "-1" else min(parse_seconds(timeout), WAIT_S_MAX)
         while True:
             live = await self._nodes.live()
             indexes = await self._find_if_present(call, index)
@@ -72,9 +73,7 @@ class HealthApi:
             is_met = indexes is not None and condition.is_met(health, len(live))
             if is_met:
                 break
-            # Only a request that must wait needs a valid timeout, because earlier releases accept any.
             elapsed_s = call.now_s() - call.started_s
-            timeout_s = min(parse_seconds(timeout), WAIT_S_MAX)
             if elapsed_s >= timeout_s:
                 break
             await asyncio.sleep(POLL_INTERVAL_S)

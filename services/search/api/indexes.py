@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from services.search.api.descriptions import encode_definitions, find_indexes, select_settings, settings_of
-from services.search.api.name_patterns import matches_any, split_patterns
+from services.search.api.name_patterns import split_patterns
 from services.search.api.rest import ACKNOWLEDGED, Call, RestApi
 from services.search.api.url_parameters import EXPANSION_PARAMETERS
 from services.search.catalog.cluster_settings import require_explicit_names
@@ -21,7 +21,7 @@ from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.analyze_api import analyze
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import check_fixed_settings, default_settings, merge_settings
-from services.search.options import Options
+from services.search.options import Options, matches_any
 
 # OpenSearch's defaults for the index expression of each kind of change.
 _DELETE = Expansion(aliases=False, is_strict=True)
@@ -73,7 +73,7 @@ class IndexApi:
             raise SearchError(ILLEGAL_ARGUMENT, "deleting an index takes no body; [_delete_by_query] deletes documents")
 
         async def edit(catalog: Catalog) -> None:
-            require_explicit_names(catalog, index)
+            require_explicit_names(catalog, index, self._catalog.cluster_defaults)
             for target in catalog.resolve(index, call.caller, "admin", call.expansion(_DELETE)):
                 del catalog.indexes[target.entry.name]
 
@@ -185,7 +185,7 @@ class IndexApi:
 
         async def edit_catalog(catalog: Catalog) -> None:
             if default is _OPEN_OR_CLOSE:
-                require_explicit_names(catalog, expression)
+                require_explicit_names(catalog, expression, self._catalog.cluster_defaults)
             size = ChangeSize()  # An oversized change fails before the remaining indexes are processed.
             names.clear()  # A conflict repeats this function.
             for index, _ in catalog.resolve(expression, call.caller, "admin", call.expansion(default)):

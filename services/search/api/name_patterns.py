@@ -1,6 +1,6 @@
 """Lists of names and `*` patterns, which select aliases, fields, settings, templates, nodes and tasks."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 
 from services.search.engine.deadline import check_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
@@ -21,11 +21,6 @@ def split_patterns(text: str) -> list[str]:
     patterns = text.split(",")
     check_pattern_count(len(patterns))
     return patterns
-
-
-def matches_any(patterns: Iterable[str], name: str) -> bool:
-    """Returns whether at least one pattern matches a name."""
-    return any(glob_matches(pattern, name) for pattern in patterns)
 
 
 def is_pattern(entry: str) -> bool:

@@ -8,8 +8,7 @@ from typing import Any, NoReturn, cast
 import msgspec
 from msgspec.structs import replace
 
-from cluster.pipeline import Caller, Operation, Pipeline, Result
-from cluster.pipeline.core import UNKNOWN
+from cluster.pipeline import Caller, Operation, Pipeline
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.permissions import ANY_CLIENT
 from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandler
@@ -171,7 +170,6 @@ class RestApi(RestDispatcher):
         self._elasticsearch_clients = elasticsearch_clients
         self._url_parameters: dict[Operation, frozenset[str]] = {}
         self._without_body: set[Operation] = set()
-        self._labels = {self.unknown: UNKNOWN}
 
     def add_operation(
         self,
@@ -204,13 +202,8 @@ class RestApi(RestDispatcher):
                     route, operation_name, handler, ANY_CLIENT, is_write=is_write, find_names=find_names
                 )
                 self._url_parameters[operation] = accepted
-                self._labels[operation] = handler.__name__
                 if methods == "GET":
                     self._without_body.add(operation)
-
-    def operation_label(self, operation: Operation, _: Result) -> str:
-        """Returns an operation's name in the `orrery_search` metrics, which is that of its handler."""
-        return self._labels[operation]
 
     def begin(self, http: Request) -> HttpRequest:
         return SearchRequest(self.unknown, http)

@@ -53,7 +53,7 @@ class ScrolledChange(msgspec.Struct):
     to_operation: Callable[[Match], Operation]
     proceeds_after_conflict: bool
     routing: dict[str, set[str]] = {}
-    """For a deletion, the requested routing values in each index that has several shards."""
+    """For a deletion, the requested routing values in each index whose shards differ from OpenSearch's."""
     rankings: ResultSize = msgspec.field(default_factory=partial(ResultSize, "rankings", NODE_BYTES_MAX))
     """The memory of the ranked matches that the scroll keeps between pages."""
 

@@ -108,7 +108,6 @@ class SearchRunner:
         requested_s = _requested_timeout_s(body, catalog, is_scroll)
         timeout_s = searches.timeout_s if requested_s is None else min(searches.timeout_s, requested_s)
         if call.faults is not None:
-            call.faults.indexes = {target.entry.name: target.entry for target in targets}
             call.faults.has_timeout = requested_s is not None and not is_scroll and not is_count
         partial_results = options.flag("allow_partial_search_results", True)
         deadline_s = call.now_s() + timeout_s

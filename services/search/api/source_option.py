@@ -11,6 +11,7 @@ from services.search.api.rest import Call
 from services.search.execution.source_filter import SourceFilter
 from services.search.options import Options, check_patterns
 from services.search.query.page import PATTERNS_MAX
+from services.search.query.returned_fields import parse_source_patterns
 from services.search.work_budget import WorkBudget
 from structures.json_values import decode_json_value
 
@@ -36,17 +37,10 @@ def source_filter(call: Call) -> dict[str, list[str]] | bool:
 
 def source_patterns(option: Any) -> tuple[list[str], list[str]]:
     """Returns the includes and the excludes of a `_source` option. Raises SearchError."""
-    if isinstance(option, bool):
-        return [], []
-    if not isinstance(option, dict):
-        option = {"includes": option}
-    options = Options("_source", option)
-    includes = options.texts("include") + options.texts("includes")
-    excludes = options.texts("exclude") + options.texts("excludes")
-    options.finish()
+    includes, excludes = parse_source_patterns(option)
     check_patterns(includes + excludes)
     if len(includes) + len(excludes) > PATTERNS_MAX:
-        raise options.error(f"can have at most {PATTERNS_MAX} patterns")
+        raise Options("_source", {}).error(f"can have at most {PATTERNS_MAX} patterns")
     return includes, excludes
 
 

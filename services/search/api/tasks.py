@@ -4,11 +4,11 @@ from typing import Any
 
 from cluster.service.members import ClusterIdentity
 from services.search.api.cluster import describe_node
-from services.search.api.name_patterns import check_pattern_count, matches_any
+from services.search.api.name_patterns import check_pattern_count
 from services.search.api.rest import WAIT_S_MAX, Call, RestApi
 from services.search.coordinator.nodes import Node
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
-from services.search.options import parse_seconds
+from services.search.options import matches_any, parse_seconds
 from services.search.peers import TaskRequest
 from services.search.tasks import Tasks
 

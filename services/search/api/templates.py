@@ -1,7 +1,7 @@
 """The APIs for legacy, composable and component templates.
 
 A composable template with `composed_of` is stored with its components applied, so that creating an index reads only one
-entry, as nodes of earlier releases do. Changing a component therefore rewrites the templates that use it.
+entry. Changing a component therefore rewrites the templates that use it.
 """
 
 from functools import partial

@@ -7,7 +7,7 @@ from services.search.catalog.model import Catalog
 from services.search.engine.deadline import check_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.settings import flatten_settings
-from services.search.options import Options, glob_matches, parse_seconds
+from services.search.options import Options, as_text, glob_matches, parse_seconds
 
 SCOPES = ("persistent", "transient")
 DEFAULTS = {
@@ -34,12 +34,17 @@ def stored_settings(catalog: Catalog, scope: str) -> dict[str, Any]:
     return dict(catalog.templates.get(_KEY, {}).get(scope, {}))
 
 
-def cluster_setting(catalog: Catalog, name: str) -> str:
+def default_cluster_settings(*, requires_index_names: bool) -> dict[str, str]:
+    """Returns `DEFAULTS` with the value that the node's configuration selects."""
+    return DEFAULTS | {"action.destructive_requires_name": as_text(requires_index_names)}
+
+
+def cluster_setting(catalog: Catalog, name: str, defaults: dict[str, str] = DEFAULTS) -> str:
     """Returns the validated value of one of `DEFAULTS`. A transient setting overrides a persistent one."""
     if (entry := catalog.templates.get(_KEY)) is None:
-        return DEFAULTS[name]
+        return defaults[name]
     settings = entry["transient"] if name in entry["transient"] else entry["persistent"]
-    return str(settings.get(name, DEFAULTS[name]))
+    return str(settings.get(name, defaults[name]))
 
 
 def _validated(name: str, value: Any) -> Any:
@@ -117,8 +122,9 @@ def _allows_creation(setting: str, name: str) -> bool:
     return False
 
 
-def require_explicit_names(catalog: Catalog, expression: str) -> None:
+def require_explicit_names(catalog: Catalog, expression: str, defaults: dict[str, str]) -> None:
     """Raises SearchError if a request that deletes, closes, opens or blocks indexes may not use patterns, but does."""
     has_pattern = "*" in expression or expression == "_all"
-    if has_pattern and cluster_setting(catalog, "action.destructive_requires_name") == "true":
-        raise SearchError(ILLEGAL_ARGUMENT, "Wildcard expressions or all indices are not allowed")
+    if has_pattern and cluster_setting(catalog, "action.destructive_requires_name", defaults) == "true":
+        advice = "name each index, or set the cluster setting [action.destructive_requires_name] to false"
+        raise SearchError(ILLEGAL_ARGUMENT, f"Wildcard expressions or all indices are not allowed; {advice}")

@@ -9,6 +9,7 @@ from typing import Any
 from services.search.catalog.model import Catalog, Index
 from services.search.engine.deadline import check_deadline
 from services.search.errors import TIMEOUT, SearchError, unsupported
+from services.search.mapping.analysis import FORMAT, FORMAT_SETTING
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings
 from services.search.options import Options, as_list, glob_matches
@@ -53,15 +54,15 @@ def alias_definition(name: str, options: Options, mapping: Mapping | None) -> di
     return definition
 
 
-def build_index(name: str, layers: list[Any], *, is_composable: bool = False, is_first_format: bool = False) -> Index:
+def build_index(name: str, layers: list[Any], *, is_composable: bool = False, index_format: int = FORMAT) -> Index:
     """Returns an index without an ID. Raises SearchError.
 
     Each layer has settings, mappings and aliases, and overrides the earlier layers.
     """
     parts = [Options("index", layer) for layer in layers]
-    settings: dict[str, Any] = {}
-    if is_first_format:
-        settings["number_of_shards"] = "1"  # `merge_settings` adds the current format only to empty settings.
+    settings: dict[str, Any] = {"number_of_shards": "1"}  # `merge_settings` adds a format only to empty settings.
+    if index_format > 1:
+        settings[FORMAT_SETTING] = str(index_format)
     for part in parts:
         settings = merge_settings(settings, part.object("settings"))
 
@@ -118,7 +119,7 @@ def matching_templates(catalog: Catalog, name: str) -> list[dict[str, Any]]:
     return templates
 
 
-def build_from_templates(templates: list[dict[str, Any]], name: str, body: Any, *, is_first_format: bool) -> Index:
+def build_from_templates(templates: list[dict[str, Any]], name: str, body: Any, *, index_format: int) -> Index:
     """Builds an index on the composable template with the highest priority, or else on all legacy templates."""
     composable = [template for template in templates if "template" in template]
     is_composable = bool(composable)
@@ -127,23 +128,23 @@ def build_from_templates(templates: list[dict[str, Any]], name: str, body: Any, 
         layers = [winner["template"]]
     else:
         layers = [_legacy_layer(template) for template in sorted(templates, key=itemgetter("order"))]
-    try:
-        return build_index(name, [*layers, body], is_composable=is_composable, is_first_format=is_first_format)
-    except SearchError:
-        if is_first_format or not _are_layers_invalid(name, layers):
-            raise
-    # A template of release 0.4 can have analyzers that only the first format accepts.
-    return build_index(name, [*layers, body], is_composable=is_composable, is_first_format=True)
+    while True:
+        try:
+            return build_index(name, [*layers, body], is_composable=is_composable, index_format=index_format)
+        except SearchError:
+            if index_format == 1 or not _are_layers_invalid(name, layers, index_format):
+                raise
+        index_format -= 1  # A template of an earlier release can have parts that only its own format accepts.
 
 
 def _legacy_layer(template: dict[str, Any]) -> dict[str, Any]:
     return {section: template[section] for section in ("settings", "mappings", "aliases")}
 
 
-def _are_layers_invalid(name: str, layers: list[Any]) -> bool:
-    """Returns whether the current format rejects the layers of the templates, even without a request's body."""
+def _are_layers_invalid(name: str, layers: list[Any], index_format: int) -> bool:
+    """Returns whether a format rejects the layers of the templates, even without a request's body."""
     try:
-        build_index(name, [*layers, {}])
+        build_index(name, [*layers, {}], index_format=index_format)
     except SearchError as error:
         return error.error_type != TIMEOUT
     return False

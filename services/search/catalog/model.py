@@ -1,6 +1,5 @@
 """The replicated catalog of indexes, aliases and templates, and the resolution of index names."""
 
-import zlib
 from collections.abc import Collection
 from functools import partial
 from http import HTTPStatus
@@ -15,6 +14,7 @@ from cluster.pipeline import Caller
 from cluster.replica import Command, CommandRefused, Query, Steps
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.real.interrupts import run_interruptibly
+from services.search.catalog.routing import shard_function
 from services.search.engine.deadline import timed_out
 from services.search.errors import ILLEGAL_ARGUMENT, REASON_LENGTH_MAX, SearchError
 from services.search.options import glob_matches
@@ -86,7 +86,8 @@ class Index(Struct, frozen=True):
 
     def route(self, routing: str) -> bytes:
         """Returns the key of the shard for a routing value or document ID."""
-        return choose_shard(self.shard_keys, routing)
+        choose_shard = shard_function(self.settings)
+        return shard_key(self.id, choose_shard(routing))
 
     def without_denied_aliases(self, caller: Caller, action: str) -> "Index":
         """Returns the entry as a client may see it. The result must not be stored."""
@@ -104,11 +105,6 @@ def is_changed(old: object, new: object) -> bool:
         # An edit keeps most fields, which then need no comparison.
         return any(map(is_changed, astuple(old), astuple(new)))
     return old != new or _encode_sorted(old) != _encode_sorted(new)
-
-
-def choose_shard(keys: list[bytes], routing: str) -> bytes:
-    """Returns the one of an index's `shard_keys` that holds a routing value or document ID."""
-    return keys[zlib.crc32(routing.encode()) % len(keys)]
 
 
 class Target(NamedTuple):

@@ -22,17 +22,7 @@ from cluster.service.full_disks import FullDiskTracker
 from net.rpc.response_budget import SMALL_RESPONSE_BYTES
 from runtime import Runtime
 from services.search.catalog.cluster_settings import require_auto_creation
-from services.search.catalog.compatibility import (
-    INDEX_FORMAT_2,
-    UNIMPLEMENTED_PARTS,
-    require_compatible_change,
-    require_implemented_parts,
-)
-from services.search.catalog.definitions import (
-    build_from_templates,
-    matching_templates,
-    validate_name,
-)
+from services.search.catalog.definitions import build_from_templates, matching_templates, validate_name
 from services.search.catalog.model import (
     Catalog,
     ChangeCatalog,
@@ -42,18 +32,14 @@ from services.search.catalog.model import (
     is_changed,
     require_unblocked,
 )
-from services.search.catalog.validation import (
-    ChangeSize,
-    encoded_bytes,
-    reject_blocked_change,
-    validate_catalog,
-)
+from services.search.catalog.validation import ChangeSize, encoded_bytes, reject_blocked_change, validate_catalog
 from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.options import Options
 from services.search.result_size import NodeMemory
 from services.search.work_budget import WorkBudget, WorkThreads
 
+INDEX_FORMAT_3 = "index-format-3"
 ATTEMPTS_MAX = 20
 """The attempts of a change that conflicts with other changes."""
 BACKOFF_S = 0.01
@@ -102,7 +88,11 @@ class CatalogStore:
         full_disks: FullDiskTracker,
         gate: FeatureGate,
         memory: NodeMemory,
+        *,
+        cluster_defaults: dict[str, str],
     ) -> None:
+        self.cluster_defaults = cluster_defaults
+        """The defaults of the cluster settings on this node."""
         self.threads = WorkThreads()
         """The threads of all budgets on this node."""
         self._state = state
@@ -161,9 +151,9 @@ class CatalogStore:
         if reason:
             raise SearchError("cluster_block_exception", f"blocked by: [TOO_MANY_REQUESTS/12/{reason}]", 429)
 
-    async def has_older_member(self) -> bool:
-        """Returns whether a member runs release 0.4. The members are queried until none does."""
-        return not await self._gate.is_supported(INDEX_FORMAT_2)
+    async def _common_format(self) -> int:
+        """Returns the latest index format that all members support."""
+        return 3 if await self._gate.is_supported(INDEX_FORMAT_3) else 2
 
     def budget(self) -> WorkBudget:
         """Returns the budget for a new request."""
@@ -210,10 +200,10 @@ class CatalogStore:
         self._check_creation(name, body, caller)
         if catalog.named(name):
             raise SearchError("resource_already_exists_exception", f"index [{name}] already exists")
-        is_first_format = await self.has_older_member()
+        index_format = await self._common_format()
         patterns = (template["index_patterns"] for template in catalog.templates.values())
         templates = await budget.run(partial(matching_templates, catalog, name), patterns)
-        build = partial(build_from_templates, templates, name, body, is_first_format=is_first_format)
+        build = partial(build_from_templates, templates, name, body, index_format=index_format)
         index = await budget.run(build, [body, *templates])
         index_id = int.from_bytes(self._runtime.random.bytes(8), "big") >> 1  # It fits in a signed 64-bit integer.
         return replace(index, id=index_id, created_ms=int(self._runtime.clock.wall_s() * 1000))
@@ -271,7 +261,6 @@ class CatalogStore:
             size.add(name, template)
         replaced = [*map(old.indexes.get, indexes), *map(old.templates.get, templates)]
         self._require_memory(size.total_bytes, replaced)
-        await self._require_support_by_members(old, indexes, templates)
 
         is_committed = await self._state.propose(ChangeCatalog(old.version, encoded_indexes, templates))
         return new if is_committed else None
@@ -283,15 +272,3 @@ class CatalogStore:
         if new_bytes - encoded_bytes(replaced) > SMALL_RESPONSE_BYTES:
             reason = "the node exceeds [search.memory_bytes_max]; delete indexes or templates, or try again later"
             raise SearchError("circuit_breaking_exception", reason, 429)
-
-    async def _require_support_by_members(
-        self, old: Catalog, indexes: dict[str, Any], templates: dict[str, Any]
-    ) -> None:
-        """Raises SearchError if a member runs an earlier release that cannot use the changed entries."""
-        if await self._gate.is_supported(UNIMPLEMENTED_PARTS):
-            return
-        budget = self.budget()
-        if await self.has_older_member():
-            check = partial(require_compatible_change, old, indexes, templates)
-            await budget.run(check, [*indexes.values(), *templates.values()])
-        await budget.run(partial(require_implemented_parts, old, indexes), indexes.values())

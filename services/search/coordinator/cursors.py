@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, cast
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.search.catalog.model import Index, choose_shard
+from services.search.catalog.model import Index
 from services.search.engine import query as q
 from services.search.engine.deadline import timed_out, until_deadline
 from services.search.engine.interface import COUNT_NONE, Address, Snapshot
@@ -190,7 +190,7 @@ class SearchScope(Struct):
         """Returns the shards of an index that the search reads."""
         keys = index.shard_keys
         if self.routing:
-            keys = sorted({choose_shard(keys, value) for value in until_deadline(self.routing)})
+            keys = sorted({index.route(value) for value in until_deadline(self.routing)})
         if self.slice is not None:
             slice_number, slice_count = self.slice
             keys = [key for key in keys if (index.id + shard_number(key)) % slice_count == slice_number]

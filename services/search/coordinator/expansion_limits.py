@@ -51,7 +51,8 @@ def check_expansions(query: q.Query, snapshots: list[Snapshot], remote: Sequence
     `remote` has the `expanded_terms` of the shards on other nodes.
     """
     for number, (leaf, limit) in enumerate(limited_leaves(query)):
-        if isinstance(leaf, q.Fuzzy):  # The search applies its limit. It is listed for coordinators of release 0.5.
+        # The search applies the limit of a Fuzzy. It is listed because `remote` is numbered by leaf.
+        if isinstance(leaf, q.Fuzzy):
             continue
         terms: set[str] = set()
         for terms_by_leaf in remote:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import cast
+from typing import TypeVar, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -15,7 +15,7 @@ from services.search.coordinator.contexts import KeptSnapshots
 from services.search.coordinator.cursors import Cursor, OpenShard, Scroll, TimedSnapshot
 from services.search.coordinator.expansion_limits import expanded_terms
 from services.search.coordinator.read_rounds import ReadRound, ReadRounds
-from services.search.engine.deadline import run_with_deadline
+from services.search.engine.deadline import run_with_deadline, timed_out
 from services.search.engine.interface import QueryFailed, SearchIndexes, Snapshot
 from services.search.errors import TIMEOUT, IndexBehind, SearchError, ShardNotLocal
 from services.search.execution.search import ShardSearch
@@ -32,6 +32,8 @@ from services.search.peers import (
 from services.search.plan import ShardResult
 from services.search.result_size import NodeMemory, ResultSize, new_shard_results_size
 from services.search.store.record_reads import RecordReads
+
+ResultT = TypeVar("ResultT")
 
 LOCAL_WAIT_S = 2.0
 """Seconds that a search waits for an index before it tries the other replicas."""
@@ -99,9 +101,8 @@ class LocalSearches:
             raise IndexBehind
         timed = TimedSnapshot(snapshot, self._now_s)
         if cursor.terminate_after:
-            timed.deadline_s = self._now_s() + timeout_s
             restrict = partial(cursor.restrict_to_first_matches, timed)
-            await self._indexes.run(partial(run_with_deadline, timed.check, restrict))
+            await self._run_in_thread(restrict, cursor.plan.index, timed, timeout_s)
         search = ShardSearch(cast("Snapshot", timed), cursor.mapping, cursor.plan)
         cursor.opened = OpenShard(timed, search)
         cursor.result = await self.execute(cursor, timeout_s)
@@ -115,13 +116,23 @@ class LocalSearches:
                 result = await self._execute_inline(cursor.opened, cursor.size, timeout_s)
                 if result is not None:
                     return result
-            timed.deadline_s = self._now_s() + timeout_s
             with self.rounds.on_thread():
                 execute = partial(search.execute, cursor.offset, cursor.source_bytes_max, cursor.size)
-                return await self._indexes.run(partial(run_with_deadline, timed.check, execute))
+                return await self._run_in_thread(execute, cursor.plan.index, timed, timeout_s)
         except QueryFailed:
             self._feeder.verify(cursor.key)
             raise
+
+    async def _run_in_thread(
+        self, step: Callable[[], ResultT], index: str, timed: TimedSnapshot, timeout_s: float
+    ) -> ResultT:
+        """Raises SearchError at the deadline. A column that is being built is still finished, for the next search."""
+        timed.deadline_s = self._now_s() + timeout_s
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await self._indexes.run(partial(run_with_deadline, timed.check, step), index)
+        except TimeoutError:
+            raise timed_out() from None
 
     async def _execute_inline(self, shard: OpenShard, size: ResultSize, timeout_s: float) -> ShardResult | None:
         """Runs a short search on the event loop, which avoids thread switches. Returns None if it needs a thread."""

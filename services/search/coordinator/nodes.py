@@ -23,7 +23,7 @@ STATUSES = ("green", "yellow", "red")
 
 
 class Node(NamedTuple):
-    """A member that responds. `address` is that of its client port; a member of an earlier release reports none."""
+    """A member that responds. `address` is that of its client port."""
 
     member: Member
     address: str
@@ -133,9 +133,7 @@ class Nodes:
                 return Node(member, address, replicas)
             describe = channel.unary_unary(f"/{SERVICE}/Describe", bytes, bytes.decode)
             return Node(member, await describe(b"", timeout=PROBE_TIMEOUT_S))
-        except grpc.aio.AioRpcError as error:
-            if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # The member runs an earlier release.
-                return Node(member, address="")
+        except grpc.aio.AioRpcError:
             return None
 
     def _local_replicas(self) -> dict[int, int]:
@@ -150,7 +148,7 @@ class Nodes:
         return terms
 
     async def disk_space(self, member_id: int) -> DiskSpace | None:
-        """Returns a member's disk space, or None if it does not respond or runs an earlier release."""
+        """Returns a member's disk space, or None if it does not respond."""
         if member_id == self.identity.member.id:
             return DiskSpace(await self._disk.total_bytes("."), await self._disk.free_bytes("."))
         if (channel := self._channel(member_id)) is None:

@@ -99,10 +99,7 @@ class RemoteShards:
         _accept_response(cursor, response)
 
     async def search_any_member(self, cursor: Cursor, timeout_s: float, *, is_scroll: bool) -> bool:
-        """Tries the other members while all have every shard. Returns whether one has set the cursor's result.
-
-        They can run release 0.4, which keeps no snapshots for other nodes, and would ignore `terminate_after`.
-        """
+        """Tries the other members while all have every shard. Returns whether one has set the cursor's result."""
         if is_scroll or cursor.terminate_after:
             return False
         for member in list(self._peers.identity.others):

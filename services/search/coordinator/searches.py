@@ -33,6 +33,7 @@ from services.search.errors import REJECTED_EXECUTION, IndexBehind, SearchError,
 from services.search.execution.groups import groups_to_expand
 from services.search.faults import CallFaults, rejected_execution
 from services.search.indexing.feeder import Feeder
+from services.search.indexing.refresh_points import delays_refresh
 from services.search.metrics import SearchMetrics
 from services.search.peers import PeerResponse, PointRequest, PointShardRequest
 from services.search.plan import Plan
@@ -349,7 +350,7 @@ class Searches:
         sequence = await self._local.required_sequence(cursor.key, joined)
         if sequence is None:
             return
-        if faults is not None:
+        if self._refresh_points is not None and cursor.key in self._refresh_points:
             served_stale = await self._search_stale(cursor, faults, timeout_s)
             if served_stale:
                 return
@@ -363,16 +364,19 @@ class Searches:
             snapshot = await self._feeder.wait_for(cursor.key, sequence, timeout_s)
         await self._local.search(cursor, snapshot, timeout_s)
 
-    async def _search_stale(self, cursor: Cursor, faults: CallFaults, timeout_s: float) -> bool:
-        """Searches an earlier state of a shard if the request has the fault `stale`. Returns whether it did."""
-        if not self._refresh_points:
-            return False
-        point = self._refresh_points.find(faults.indexes[cursor.plan.index], cursor.key)
+    async def _search_stale(self, cursor: Cursor, faults: CallFaults | None, timeout_s: float) -> bool:
+        """Searches an earlier state of a shard, for `refresh_interval` or the fault `stale`. Returns whether it did."""
+        assert self._refresh_points is not None
+        settings = cursor.mapping.settings
+        point = self._refresh_points.find(settings, cursor.key)
         if not point:
             return False
-        if faults.kind == STALE and not point.is_searchable:
+        is_wanted = delays_refresh(settings) or (faults is not None and faults.kind == STALE)
+        if is_wanted and not point.is_searchable:
             return False
-        if not faults.offer(STALE):
+        if faults is not None:
+            faults.offer(STALE)
+        if not is_wanted:
             return False
         if point.snapshot is not None:
             await self._local.search(cursor, point.snapshot, timeout_s)

@@ -3,6 +3,7 @@
 from math import log
 
 K1 = 1.2
+B = 0.75
 
 
 def idf(frequency: int, documents: int) -> float:

@@ -1,5 +1,7 @@
 """The kinds of indexed fields. A field's key is its kind, a colon and its name, such as `t:title`.
 
+The scoring options of a text field follow its kind, as in `tn:title`.
+
 Keys are stored in indexes and sent between nodes, so the letters cannot change. The kinds are plain strings instead of
 an enum, because indexing compares them for each value.
 """
@@ -17,6 +19,11 @@ INDEXED_KINDS = (TEXT, KEYWORD, INTEGER, FLOAT)
 STRING_KINDS = (TEXT, KEYWORD)
 NUMERIC_KINDS = (INTEGER, FLOAT)
 
+WITHOUT_NORMS = "n"
+"""The option with which the length of a text does not affect its score."""
+WITHOUT_FREQUENCIES = "d"
+"""The option with which the repetitions of a term do not affect its score."""
+
 ID_KEY = "k:_id"
 """The key of the document ID, which every entry has."""
 
@@ -29,6 +36,11 @@ def kind_of(key: str) -> str:
 def name_of(key: str) -> str:
     """Returns the name of a field without its kind."""
     return key.partition(":")[2]
+
+
+def has_option(key: str, option: str) -> bool:
+    """Returns whether a text field has a scoring option."""
+    return key[1:2] != ":" and option in key[1 : key.find(":")]
 
 
 def is_text(key: str) -> bool:

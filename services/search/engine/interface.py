@@ -14,8 +14,6 @@ ResultT = TypeVar("ResultT")
 
 Address: TypeAlias = Any
 """The opaque position of a document. It is valid only in the snapshot that returned it."""
-Tokens: TypeAlias = list[tuple[str, int]]
-"""Analyzed text as pairs of term and position."""
 COUNT_ALL = 2**63 - 1
 COUNT_NONE = -1
 """The values of `count_max` that request an exact count, and no count."""
@@ -190,8 +188,11 @@ class SearchIndexes(Protocol):
     async def remove(self, directory: str) -> None:
         """Deletes a closed index, if it exists."""
 
-    async def run(self, search: Callable[[], ResultT]) -> ResultT:
-        """Calls a function that reads snapshots, outside the event loop. Raises IndexBusy, QueryFailed or a timeout."""
+    async def run(self, search: Callable[[], ResultT], index: str = "") -> ResultT:
+        """Calls a function that reads snapshots, outside the event loop. Raises IndexBusy, QueryFailed or a timeout.
+
+        The calls with the same `index` cannot occupy all threads. A cancelled call continues if it has started.
+        """
 
     def run_inline(self, search: Callable[[], ResultT]) -> ResultT | None:
         """Calls a short function that reads snapshots, on the event loop. Raises QueryFailed or a timeout.

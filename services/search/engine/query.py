@@ -186,7 +186,7 @@ class DisMax(_Node, frozen=True, tag="dis_max"):
     tie_breaker: float = 0.0
     blends: bool = False
     """Whether the queries are one word in several fields, each a `Term` or a `Boost` of one, which are scored with
-    blended document frequencies. Release 0.5 ignores it.
+    blended document frequencies.
     """
 
 
@@ -199,7 +199,7 @@ class Boost(_Node, frozen=True, tag="boost"):
 
 
 class Marker(Boost, frozen=True, tag="marker"):
-    """Changes nothing. The first release cannot decode it, so it rejects a plan that it would otherwise misread."""
+    """Changes nothing. Coordinators of release 0.6 wrap some queries in it."""
 
     factor: float = 1.0
 

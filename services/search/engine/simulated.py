@@ -253,7 +253,7 @@ class SimulatedIndexes:
                 await self._disk.remove(f"{directory}/{name}")
             await self._disk.sync_directory(directory)
 
-    async def run(self, search: Callable[[], ResultT]) -> ResultT:
+    async def run(self, search: Callable[[], ResultT], index: str = "") -> ResultT:
         return copy_context().run(search)  # As in a real index, the search's variables end with it.
 
     def run_inline(self, search: Callable[[], ResultT]) -> ResultT | None:

@@ -52,7 +52,9 @@ def rewrite_blended(snapshot: Snapshot, query: q.DisMax) -> q.DisMax:
     """Returns the query with boosts that replace the frequency of each term by its blended frequency."""
     terms = []
     for clause in query.queries:
-        term = clause.query if isinstance(clause, q.Boost) else clause
+        term = clause
+        while isinstance(term, q.Boost):  # Both the query and the mapping can boost a field.
+            term = term.query
         assert isinstance(term, q.Term)
         terms.append(term)
     frequencies = [snapshot.frequency(term.field, term.value) for term in terms]

@@ -13,6 +13,7 @@ deleted, whether it left just now or before a restart.
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 
@@ -66,6 +67,8 @@ class Feeder(ShardRegistry):
         metrics: SearchMetrics,
     ) -> None:
         super().__init__(groups, runtime.clock.monotonic_s)
+        self.before_write: Callable[[Index, LocalShard], None] = lambda entry, shard: None
+        """Called before a shard receives the first changes after its last commit."""
         self._disk = runtime.disk
         self._indexes = indexes
         self._catalog = catalog
@@ -256,8 +259,11 @@ class Feeder(ShardRegistry):
             shard.must_rebuild = True
             self._wake.set()
             return
-        if not self._must_wait(shard, header):
-            await self._advance(shard, index, entry, header)
+        if self._must_wait(shard, header):
+            return
+        if not shard.is_dirty:
+            self.before_write(entry, shard)
+        await self._advance(shard, index, entry, header)
 
     def _must_wait(self, shard: LocalShard, header: Header) -> bool:
         """Returns whether a shard's changes wait for a free writer, or for the end of the commit interval."""

@@ -180,7 +180,7 @@ class LocalShard:
         self.is_commit_deferred = False
 
     def suspend(self) -> None:
-        """Releases the files, caches and thread of an index that has no writer and no uncommitted changes."""
+        """Releases the files and the thread of an index that has no writer and no uncommitted changes."""
         assert self.index is not None
         self.enter(IndexState.SUSPENDED)
         self.index.suspend()

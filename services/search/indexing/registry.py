@@ -14,7 +14,7 @@ from services.search.store.records import Header, Records, group_of
 COMMIT_INTERVAL_S = 1.0
 """The time after which a write becomes searchable without a refresh."""
 RESUME_WAIT_S = 1.0
-"""The shortest wait for a suspended index. Searches with short timeouts would otherwise never reopen it."""
+"""The shortest wait for a suspended index, so that a search with a short timeout does not fail only because of it."""
 VERIFY_INTERVAL_S = 60.0
 THROTTLE_LAG = 50_000
 """The number of unwritten changes above which the writers of a shard are delayed."""
@@ -140,7 +140,8 @@ class ShardRegistry:
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
-                    await shard.resume()
+                    if shard.is_suspended:
+                        await asyncio.shield(shard.resume())  # It continues after the timeout.
                     if not shard.covers(sequence):
                         self._wake.set()
                     while not shard.covers(sequence) and not self._is_gone(shard):

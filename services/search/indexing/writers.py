@@ -25,7 +25,7 @@ MERGING_WRITERS_MAX = 16
 IDLE_S = 2.5
 """The time after which an unused writer is closed, and a small unused index or an idle node releases its memory."""
 SUSPEND_S_PER_DOCUMENT = 1 / 20_000
-"""A larger index stays open for longer, because its caches cost more to fill again."""
+"""A larger index stays open for longer, because it costs more to reopen."""
 SUSPEND_S_MAX = 300.0
 MERGE_S_MAX = 600.0
 """The longest time for which a merge keeps an unused writer open. A failed merge can look like a running one."""

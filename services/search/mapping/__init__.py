@@ -27,13 +27,11 @@ Minor differences from OpenSearch, in addition to those in docs/search-api.md:
   `default_search_quoted` has no effect.
 - Only the list `synonyms` can have comments.
 - `copy_to` does not copy a null.
-- An integer field with `coerce: false` accepts fractions.
 - An unpaired surrogate escape in a document is stored as `\ufffd`.
 - `ignore_above` counts code points instead of UTF-16 units.
 - Of duplicate keys in a document, the last one is indexed.
-- A field with `doc_values: false` can still be sorted and aggregated.
 - If a later mapping makes a stored document too large to index, a rebuild skips its further values. The source stays
   whole.
-- The settings `max_ngram_diff`, `max_shingle_diff`, `max_docvalue_fields_search`, `mapping.depth.limit` and
-  `mapping.nested_fields.limit` apply only if an index sets them.
+- The settings `max_docvalue_fields_search`, `mapping.depth.limit` and `mapping.nested_fields.limit` apply only if an
+  index sets them.
 """

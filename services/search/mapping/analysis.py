@@ -39,11 +39,12 @@ NORMALIZERS = (
 )
 """The token filters that also apply to patterns and to the bounds of ranges."""
 FORMAT_SETTING = "format_version"
-FORMAT = "2"
+FORMAT = 3
 """The setting that every new index receives. An index without it keeps the terms of the first format.
 
 The first format uses Snowball's stemmer for `english`, `porter` and `light_english`, puts all tokens of
 `path_hierarchy` at one position, ignores the stop word lists that tantivy lacks, and accepts fewer forms of dates.
+`is_third_format` describes the next change.
 """
 PREFIXED_LENGTH_MAX = 16_384
 """The length of a text whose prefixes are always within `TERM_CHARACTERS_MAX`.
@@ -59,6 +60,15 @@ _SIMPLE_SIZE_PER_CHARACTER = 4 * ITEM_SIZE
 def is_first_format(settings: dict[str, Any]) -> bool:
     """Returns whether the settings belong to an index without `FORMAT_SETTING`. Empty settings belong to no index."""
     return bool(settings) and FORMAT_SETTING not in settings
+
+
+def is_third_format(settings: dict[str, Any]) -> bool:
+    """Returns whether the settings belong to no index of the first two formats.
+
+    Those have another routing function, normalize the numbers in string fields, and ignore `refresh_interval`, the
+    default limits on n-grams, and the mapping parameters `boost`, `norms`, `index_options` and `doc_values`.
+    """
+    return not settings or int(settings.get(FORMAT_SETTING, 1)) >= 3
 
 
 def _limited(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]:
@@ -196,13 +206,11 @@ class Analysis:
 
     def __init__(self, section: Any, settings: dict[str, Any] | None = None, *, is_new: bool = False) -> None:
         """`is_new` applies the limit on synonyms, from which the stored analyzers of the first format are exempt."""
-        self.has_missing_component = False
-        """Whether one of the analyzers so far needs a component that is not implemented."""
         self._is_first_format = settings is None or is_first_format(settings)
         options = Options("analysis", section, ILLEGAL_ARGUMENT)
         analyzers = options.object("analyzer")
         normalizers = {"lowercase": {"filter": "lowercase"}} | options.object("normalizer")
-        self._components = Components(options, settings or {}, self._is_first_format)
+        self._components = Components(options, settings or {}, self._is_first_format, is_third_format(settings or {}))
         options.finish()
 
         is_exempt = self._is_first_format and not is_new
@@ -242,7 +250,6 @@ class Analysis:
         try:
             return self._assemble(self._parse(definition), synonyms_size)
         except Unimplemented as error:
-            self.has_missing_component = True
             reject = partial(_reject, error.component)
             return Analyzer(reject, [], normalizers=(reject,), missing=error.component)
 

@@ -72,13 +72,21 @@ def _produces_prefixes(kind: str, definition: dict[str, Any]) -> bool:
     return longest <= TOKEN_LENGTH_DEFAULT
 
 
+SIZE_DIFFERENCES = {"max_ngram_diff": 1, "max_shingle_diff": 3}
+"""The defaults of the settings that limit the range of sizes of n-grams and shingles."""
+
+
 class Components:
     """The components of one index. A reference to one is a defined name, a built-in type, or an inline definition."""
 
-    def __init__(self, analysis: Options, settings: dict[str, Any], is_first_format: bool) -> None:
+    def __init__(
+        self, analysis: Options, settings: dict[str, Any], is_first_format: bool, is_third_format: bool
+    ) -> None:
         self._definitions = {section: analysis.object(section) for section in ("tokenizer", "filter", "char_filter")}
-        self._settings = settings
         self._is_first_format = is_first_format
+        self._size_limits = settings
+        if is_third_format:
+            self._size_limits = SIZE_DIFFERENCES | settings
         self._shared: dict[tuple[str, str], Component[Any]] = {}
         """The defined components by section and name. Each is built once, however many analyzers use it."""
 
@@ -146,16 +154,16 @@ class Components:
         return Component(kind, function, _is_simple(section, kind, definition), _produces_prefixes(kind, definition))
 
     def _check_size_difference(self, kind: str, options: Options) -> None:
-        """Applies the settings `max_ngram_diff` and `max_shingle_diff`, if the index sets them."""
-        if kind == "ngram" and "max_ngram_diff" in self._settings:
+        """Applies the settings `max_ngram_diff` and `max_shingle_diff`."""
+        if kind == "ngram" and "max_ngram_diff" in self._size_limits:
             setting = "max_ngram_diff"
             difference = options.integer("max_gram", 2) - options.integer("min_gram", 1)
-        elif kind == "shingle" and "max_shingle_diff" in self._settings:
+        elif kind == "shingle" and "max_shingle_diff" in self._size_limits:
             setting = "max_shingle_diff"
             difference = options.integer("max_shingle_size", 2) - options.integer("min_shingle_size", 2)
             if options.flag("output_unigrams", True):
                 difference += 1
         else:
             return
-        if difference > float(self._settings[setting]):
+        if difference > float(self._size_limits[setting]):
             raise options.error(f"has a difference of {difference} between its sizes, which exceeds [index.{setting}]")

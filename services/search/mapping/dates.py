@@ -18,7 +18,6 @@ from services.search.mapping.date_patterns import date_pattern, match_first_form
 from services.search.mapping.limits import FORMAT_LENGTH_MAX
 
 DEFAULT_FORMAT = "strict_date_optional_time||epoch_millis"
-NANOS_FORMAT = "strict_date_optional_time_nanos||epoch_millis"
 NANOS_PER_MS = 1_000_000
 UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "H": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _UNIT_MONTHS = {"M": 1, "q": 3, "y": 12}

@@ -94,6 +94,8 @@ class Parser(msgspec.Struct, gc=False):
     """The definitions that the mapping lacks, by path. If there are any, the values are incomplete."""
     texts: list[tuple[Analyzer, str]] = []
     """The texts whose analyzer is not the standard one. Only a strict parser collects them."""
+    fields_with_floats: set[str] = set()
+    """The text and keyword fields that received a float, whose original digits the JSON decoder has lost."""
     _definitions_size: ResultSize | None = None
 
     def parse(self, source: Any) -> "Parser":
@@ -277,6 +279,8 @@ class Parser(msgspec.Struct, gc=False):
             if field.searchable and (field.type == "binary" or field.missing):
                 node.marks.add(f"has:{field.key}")
             return
+        if type(value) is float and field.type in ("text", "keyword"):
+            self.fields_with_floats.add(field.name)
         is_string = type(value) is str
         if is_string:
             if len(value) > field.ignore_above:

@@ -15,14 +15,14 @@ import msgspec
 from services.search.engine.deadline import check_deadline
 from services.search.engine.interface import Entry
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError
-from services.search.mapping.analysis import Analyzer
+from services.search.mapping.analysis import Analyzer, is_third_format
 from services.search.mapping.analyzer_output import AnalyzerOutput
 from services.search.mapping.document_parser import Parser, is_plain
 from services.search.mapping.entries import EntryBuilder, long_text_mark
 from services.search.mapping.fields import LONG_TEXT_MIN, MARKS, NODE, NODE_BITS, Field
 from services.search.mapping.limits import DEPTH_MAX
 from services.search.mapping.mapping import Mapping
-from services.search.options import decode_json
+from services.search.options import decode_floats_as_text, decode_json
 from structures.json_values import decode_json_value
 
 DOCUMENT_BYTES_MAX = 8 << 20
@@ -153,6 +153,8 @@ def index_entries(mapping: Mapping, document: Document, add_size: Callable[[int]
     entries = []
     with AnalyzerOutput():
         parser = Parser(mapping, REBUILD_FACTOR * INDEXED_SIZE_MAX, is_lenient=True).parse(source)
+        if parser.fields_with_floats and is_third_format(mapping.settings):
+            _restore_digits(parser, document.source)
         builder = EntryBuilder(parser, document.seq_no, bool(document.routing), INDEXED_SIZE_MAX)
         for node in parser.nodes:
             indexed_values, stored_values = builder.build(node)
@@ -164,6 +166,17 @@ def index_entries(mapping: Mapping, document: Document, add_size: Callable[[int]
         values_size = max(len(document.source), parser.size)
         add_size(values_size + builder.terms_size + ENTRY_SIZE * len(entries))
     return entries
+
+
+def _restore_digits(parser: Parser, source: bytes) -> None:
+    """Replaces the values of the string fields that have floats, so that `1.10` is indexed as written."""
+    literal = Parser(parser.mapping, parser.size_max, is_lenient=True).parse(decode_floats_as_text(source))
+    for node, literal_node in zip(parser.nodes, literal.nodes, strict=False):
+        for name in parser.fields_with_floats & (node.values.keys() | literal_node.values.keys()):
+            if name in literal_node.values:
+                node.values[name] = literal_node.values[name]
+            else:
+                del node.values[name]  # The written form exceeds `ignore_above`.
 
 
 def _plain_entry(mapping: Mapping, document: Document, source: dict[str, Any]) -> Entry:

@@ -5,10 +5,19 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from services.search.engine.field_kinds import FLOAT, INTEGER, KEYWORD, TEXT, UNINDEXED, is_numeric
+from services.search.engine.field_kinds import (
+    FLOAT,
+    INTEGER,
+    KEYWORD,
+    TEXT,
+    UNINDEXED,
+    WITHOUT_FREQUENCIES,
+    WITHOUT_NORMS,
+    is_numeric,
+)
 from services.search.errors import MAPPER_PARSING, unsupported
 from services.search.mapping import unimplemented
-from services.search.mapping.analysis import POSITION_GAP, Analysis, Analyzer, is_first_format
+from services.search.mapping.analysis import POSITION_GAP, Analysis, Analyzer, is_first_format, is_third_format
 from services.search.mapping.completion import build_completion
 from services.search.mapping.components import Component
 from services.search.mapping.dates import DEFAULT_FORMAT, check_format
@@ -26,7 +35,7 @@ from services.search.mapping.fields import (
     Field,
 )
 from services.search.mapping.gram_filters import fixed_shingles, grams
-from services.search.mapping.limits import CHARACTER_BYTES_MAX
+from services.search.mapping.limits import BOOST_MAX, CHARACTER_BYTES_MAX
 from services.search.mapping.settings import defines_similarity, flatten_settings, setting_flag
 from services.search.mapping.tokenizers import TokenFilter
 from services.search.mapping.vectors import dense_vector_space, knn_vector_space
@@ -59,7 +68,9 @@ _HINTS = (
     "fields", "norms", "index_options", "term_vector", "eager_global_ordinals", "meta", "relations", "index_prefixes",
     "index_phrases",
 )  # fmt: skip
-"""The parameters that are accepted and have no effect."""
+"""The parameters that have no effect, except where `_with_index_options` reads them."""
+_INDEX_OPTIONS = ("docs", "freqs", "positions", "offsets")
+_BOOSTED_TYPES = ("text", "keyword", "date", "date_nanos", "boolean")
 _ONLY_DEFAULTS = {
     "similarity": ("bm25",),
     "position_increment_gap": (str(POSITION_GAP),),
@@ -95,6 +106,7 @@ def build_field(
         multi_fields += [replace(child, multi_fields=()), *child.multi_fields]
 
     is_stored = _is_true(options.get("store"))
+    has_doc_values = _is_true(options.get("doc_values", field_type != "binary"))
     can_be_malformed = field_type == "ip" or (is_numeric(key) and field_type != "boolean")
     ignores_by_default = can_be_malformed and setting_flag(settings, "mapping.ignore_malformed")
     field = Field(
@@ -104,7 +116,7 @@ def build_field(
         scope,
         analyzer,
         search_analyzer,
-        searchable=_is_searchable(field_type, options, is_stored),
+        searchable=_is_searchable(field_type, options, is_stored, has_doc_values),
         format=check_format(options.text("format", DEFAULT_FORMAT)),
         copy_to=tuple(options.texts("copy_to")),
         multi_fields=tuple(multi_fields),
@@ -120,6 +132,8 @@ def build_field(
         is_first_format=is_first_format(settings),
         has_boolean_similarity=options.unread.get("similarity") == "boolean",
     )
+    if is_third_format(settings):
+        field = _with_index_options(field, options, has_doc_values)
     field = _with_type_parameters(field, options, analysis, settings)
     _check_remaining_parameters(options, settings)
     return _with_plain_limits(_unindexed_if_unimplemented(field))
@@ -137,13 +151,11 @@ def _is_true(value: Any) -> bool:
     return str(value).lower() == "true"
 
 
-def _is_searchable(field_type: str, options: Options, is_stored: bool) -> bool:
-    is_binary = field_type == "binary"
-    has_doc_values = _is_true(options.get("doc_values", not is_binary))
+def _is_searchable(field_type: str, options: Options, is_stored: bool, has_doc_values: bool) -> bool:
     is_indexed = options.flag("index", True)
     if field_type == "text":
         return is_indexed
-    if is_binary:
+    if field_type == "binary":
         return has_doc_values or (is_indexed and is_stored)
     return has_doc_values or is_indexed
 
@@ -178,6 +190,24 @@ def _read_analyzers(field_type: str, options: Options, analysis: Analysis) -> tu
     return analyzer, search_analyzer
 
 
+def _with_index_options(field: Field, options: Options, has_doc_values: bool) -> Field:
+    """Applies the parameters that the first two index formats ignore."""
+    if field.type in _BOOSTED_TYPES:
+        field = replace(field, boost=options.number("boost", 1.0, lowest=0, highest=BOOST_MAX))
+    if field.type != "text":
+        rejects_fractions = field.declared_type in INTEGER_BITS and not field.coerce
+        return replace(field, has_doc_values=has_doc_values, rejects_fractions=rejects_fractions)
+    if field.declared_type == "match_only_text":
+        return replace(field, has_boolean_similarity=True)
+    indexed = options.choice("index_options", _INDEX_OPTIONS, "positions")
+    kind = TEXT
+    if not options.flag("norms", True):
+        kind += WITHOUT_NORMS
+    if indexed == "docs":
+        kind += WITHOUT_FREQUENCIES
+    return replace(field, key=f"{kind}:{field.name}", has_positions=indexed in ("positions", "offsets"))
+
+
 def _check_remaining_parameters(options: Options, settings: dict[str, Any]) -> None:
     similarity = options.unread.get("similarity")
     if isinstance(similarity, str) and (similarity == "boolean" or defines_similarity(settings, similarity)):
@@ -185,7 +215,7 @@ def _check_remaining_parameters(options: Options, settings: dict[str, Any]) -> N
     for parameter, values in _ONLY_DEFAULTS.items():
         if parameter in options.unread:
             options.choice(parameter, values, values[0])
-    options.number("boost", 1.0, lowest=-inf)  # It has no effect on scores.
+    options.number("boost", 1.0, lowest=-inf)  # The first two formats ignore it.
     options.finish(*_HINTS)
 
 

@@ -120,6 +120,13 @@ class Field:
     is_first_format: bool = False
     has_boolean_similarity: bool = False
     """Whether a matching term or phrase has a constant score."""
+    boost: float = 1.0
+    """The factor for the score of a term. As in OpenSearch, it applies to no phrase, pattern or number."""
+    has_positions: bool = True
+    """Whether OpenSearch can search a text for phrases."""
+    has_doc_values: bool = True
+    """Whether OpenSearch can sort and aggregate the field, if its type allows that."""
+    rejects_fractions: bool = False
     missing: str = ""
     """The type or the analysis component that is not implemented, if any. The index then has none of the values."""
 
@@ -186,6 +193,8 @@ class Field:
         if is_unsigned and not 0 <= parse_number(value) < _LONG_END:
             raise ValueError(f"Value [{value}] is out of the supported range, which is 0 to {_LONG_END - 1}")
         converted = self.convert(value)
+        if self.rejects_fractions and converted != value:
+            raise ValueError(f"Value [{value}] has a decimal part")
         if self.constant is not None and converted != self.constant:
             raise ValueError(f"the field must have the value [{self.constant}]")
         return converted

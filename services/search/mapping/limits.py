@@ -15,6 +15,7 @@ PHRASE_WORDS_MAX = 16
 """The words of a shingle or a synonym. Further words of a synonym are dropped, so the value affects indexed terms."""
 FORMAT_LENGTH_MAX = 200
 """The characters of a date format, a date math expression or a number format."""
+BOOST_MAX = 1e6
 CHARACTER_BYTES_MAX = 4
 """The bytes of one character, in UTF-8 and in a Python string."""
 ITEM_SIZE = 8

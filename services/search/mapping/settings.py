@@ -1,11 +1,13 @@
 """Index settings. They are stored as one nested object without the `index` level, with strings as values."""
 
+from math import inf
 from typing import Any
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.mapping.analysis import FORMAT, FORMAT_SETTING, Analysis
+from services.search.mapping.analysis import FORMAT, FORMAT_SETTING, Analysis, is_third_format
+from services.search.mapping.components import SIZE_DIFFERENCES
 from services.search.mapping.limits import CHARACTER_BYTES_MAX, DEPTH_MAX, new_expanded_size
-from services.search.options import Options, as_text, glob_matches
+from services.search.options import Options, as_text, matches_any, parse_seconds
 from services.search.result_size import ResultSize
 
 SHARDS_MAX = 64
@@ -20,17 +22,16 @@ LIMITS = {
     "max_adjacency_matrix_filters": 100,
     "max_docvalue_fields_search": 100,
     "max_inner_result_window": 100,
-    "max_ngram_diff": 1,
     "max_refresh_listeners": 1000,
     "max_regex_length": 1000,
     "max_rescore_window": 10_000,
     "max_result_window": 10_000,
     "max_script_fields": 32,
-    "max_shingle_diff": 3,
     "max_slices_per_pit": 1024,
     "max_slices_per_scroll": 1024,
     "max_terms_count": 65_536,
     "query.max_nested_depth": 20,
+    **SIZE_DIFFERENCES,
 }
 """The limits that an index can set, with their defaults."""
 FLAGS = {
@@ -127,13 +128,17 @@ def setting_flag(settings: dict[str, Any], name: str) -> bool:
     return value.lower() == "true"
 
 
+def refresh_interval_s(settings: dict[str, Any]) -> float:
+    """Returns the setting `refresh_interval`, or infinity if periodic refreshes are off. Raises SearchError."""
+    interval = as_text(settings.get("refresh_interval", "1s"), ILLEGAL_ARGUMENT)
+    if interval.startswith("-1"):
+        return inf
+    return 0.0 if interval == "0" else parse_seconds(interval)
+
+
 def defines_similarity(settings: dict[str, Any], name: str) -> bool:
     """Returns whether the settings define a similarity, which can only be BM25 with its defaults."""
     return bool(_lookup(settings, f"similarity.{name}.type") == _BM25["type"])
-
-
-def _matches(patterns: tuple[str, ...], name: str) -> bool:
-    return any(glob_matches(pattern, name) for pattern in patterns)
 
 
 def _only_supported_value(name: str) -> str | None:
@@ -151,7 +156,7 @@ def _validate_setting(name: str, value: Any) -> None:
         if value not in (None, only_value):
             raise unsupported(f"the setting [index.{name}] with the value [{value}]")
         return
-    if not _matches(_STATIC + _DYNAMIC, name):
+    if not matches_any(_STATIC + _DYNAMIC, name):
         raise unsupported(f"the setting [index.{name}]")
     options = Options("settings", {name: value}, ILLEGAL_ARGUMENT)
     if name in LIMITS:
@@ -200,13 +205,13 @@ def merge_settings(current: dict[str, Any], update: Any, *, static: bool = True)
     before = _DEFAULTS | flatten_settings(current)
     changes = flatten_settings(update)
     if not current:  # A new index.
-        before[FORMAT_SETTING] = FORMAT
+        before[FORMAT_SETTING] = str(FORMAT)
     changes_analysis = False
     for name, value in changes.items():
         _validate_setting(name, value)
         if value == before.get(name):
             continue
-        if not static and _matches(_STATIC, name):
+        if not static and matches_any(_STATIC, name):
             raise SearchError(ILLEGAL_ARGUMENT, f"Can't update non dynamic settings [[index.{name}]] for open indices")
         if name.startswith("analysis."):
             changes_analysis = True
@@ -214,10 +219,15 @@ def merge_settings(current: dict[str, Any], update: Any, *, static: bool = True)
     flat = _DEFAULTS | {name: value for name, value in merged.items() if value is not None}
     options = Options("settings", flat, ILLEGAL_ARGUMENT)
     shards = options.integer("number_of_shards", 1, lowest=1, highest=SHARDS_MAX)
-    options.integer("number_of_routing_shards", shards, lowest=shards)
+    routing_shards = options.integer("number_of_routing_shards", shards, lowest=shards)
     options.integer("number_of_replicas", 1)
     flat["number_of_shards"] = str(shards)
     nested = nest_settings(flat)
+    if is_third_format(nested):
+        if routing_shards % shards:
+            reason = f"the number of source shards [{shards}] must be a factor of [{routing_shards}]"
+            raise SearchError(ILLEGAL_ARGUMENT, reason)
+        refresh_interval_s(nested)  # It validates the setting.
     Analysis(nested.get("analysis", {}), nested, is_new=changes_analysis)  # The constructor validates the analyzers.
     return nested
 
@@ -227,6 +237,8 @@ def check_fixed_settings(old: dict[str, Any], new: dict[str, Any]) -> None:
     fixed = {"number_of_shards": "1", "mapping.coerce": "true", "knn.space_type": "l2"}
     if setting_flag(old, "mapping.ignore_malformed"):  # Enabling it affects no stored document.
         fixed["mapping.ignore_malformed"] = "false"
+    if is_third_format(old):
+        fixed["number_of_routing_shards"] = ""
     before = flatten_settings(old)
     after = flatten_settings(new)
     for name, default in fixed.items():

@@ -297,21 +297,11 @@ class Column:
         self.reading = ""
         return Problem(example.line, f"column {self.name} is loaded as text, because {example} {problem}")
 
-    def mapping(self, *, has_floats: bool) -> dict[str, Any] | None:
-        """Returns a mapping with the subfield `keyword` if release 0.4 loaded this typed column as text.
-
-        The subfield of a number or a date has the column's type. As a keyword, it would hold the converted text, and
-        a query with the text of a cell would silently match nothing.
-        """
-        if not (self.reading and self._is_reformatted):
-            return None
-        if self.reading == "boolean":
-            return {"type": "boolean", "fields": {"keyword": {"type": "keyword", "normalizer": "lowercase"}}}
-        if self.reading in DATE_ORDERS:
-            definition = {"type": "date", "format": DATE_FORMATS[self.reading]}
-        else:
-            definition = {"type": "double" if has_floats else "long"}
-        return definition | {"fields": {"keyword": definition}}
+    def mapping(self) -> dict[str, Any] | None:
+        """Returns the mapping of a converted date column, with which queries can use the form of its cells."""
+        if self.reading in DATE_ORDERS and self._is_reformatted:
+            return {"type": "date", "format": DATE_FORMATS[self.reading]}
+        return None
 
     def convert(self, cell: str) -> Any:
         """Returns the JSON value of a cell, or None if the cell does not have the column's form."""

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain, islice
+from json import detect_encoding
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -29,13 +30,6 @@ ID_BYTES_MAX = 512
 """The limit of the service. Importing it from the store would slow the start of the command."""
 FIELDS_MAX = 1000
 """The number of fields whose types are inferred, and therefore of warnings."""
-_BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # This mark starts with the mark of UTF-16LE.
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
 METADATA_ID = "_id"
 _TOTAL = re.compile(r"(?:grand |sub)?totals?:?|sum:?|summe:?|gesamt:?", re.IGNORECASE)
 _UNDECODABLE = "\udc80"
@@ -59,19 +53,6 @@ class _Record(NamedTuple):
     fields: dict[str, Any]
     json: bytes = b""
     """The original text of a JSON record."""
-
-
-def detect_encoding(start: bytes) -> str:
-    """Returns the encoding of a file from its first four bytes."""
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if start.startswith(mark):
-            return encoding
-    # In UTF-16, one byte of an ASCII character is zero.
-    if start[:1] == b"\0":
-        return "utf-16-be"
-    if start[1:2] == b"\0":
-        return "utf-16-le"
-    return "utf-8"
 
 
 def _field_name(column: str) -> str:
@@ -155,7 +136,7 @@ class InputFile:
         """Returns the mapping of a field, or None if the one that the index derives from its first value suffices."""
         field = self.fields[path]
         if path in self._columns:
-            return self._columns[path].mapping(has_floats=field.has_floats) or field.mapping()
+            return self._columns[path].mapping() or field.mapping()
         return field.mapping()
 
     def keep_as_text(self, name: str) -> None:

@@ -1,10 +1,8 @@
 """The panels of the search dashboard."""
 
-from plugin.panels import Panel, RequestMetricSpec
+from plugin.panels import Panel, protocol_requests
 
-REQUESTS = RequestMetricSpec(
-    "orrery_search_request_seconds", "operation", 'orrery_search_requests_total{status=~"429|5..", SELECTED}'
-)
+REQUESTS = protocol_requests("opensearch")
 PANELS = (
     Panel("Documents", "orrery_search_documents{SELECTED}"),
     Panel("Indexes", "orrery_search_indexes{SELECTED}"),

@@ -13,8 +13,7 @@ Minor differences from OpenSearch, in addition to those in docs/search-api.md:
 - `minimum_should_match` can count the parts of a word that `word_delimiter_graph` splits, and then matches more
   documents.
 - Some queries match as written where OpenSearch matches nothing or fails: patterns and ranges on `_id`, a pattern after
-  `_exists_:`, `exists` with the field `*`, and searches of a `keyword` field with `index: false`. The query string `*`
-  matches every document if `fields` contains `*`.
+  `_exists_:`, and `exists` with the field `*`. The query string `*` matches every document if `fields` contains `*`.
 - In a query string, `n:-5`, `text:--` and `date:>="2024-01-15T10:00:00Z"` match as written. OpenSearch requires escapes
   for them. `>dog` is a range also with `fields`, where OpenSearch searches for the word.
 - A query's `analyzer` does not apply to numeric fields. A `wildcard` field is searched like a `keyword`.

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from services.search.engine import query as q
 from services.search.engine.deadline import until_deadline
 from services.search.errors import PARSING, SearchError
+from services.search.mapping.limits import BOOST_MAX
 from services.search.options import Options
-from services.search.query.limits import BOOST_MAX
 
 _MINIMUM_RULE = re.compile(r"(?:(?P<threshold>\d{1,9})<)?(?P<negative>-?)(?P<amount>\d{1,9})(?P<percent>%?)")
 

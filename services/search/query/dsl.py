@@ -81,8 +81,6 @@ class QueryCompiler:
         """The queries with a `_name` so far."""
         self.inner_hits: list[InnerHitsRequest] = []
         """The outermost requests for inner hits so far."""
-        self.needs_marker = False
-        """Whether the plan has an option that nodes of earlier releases would ignore."""
         self.main_query: q.Query = q.NOTHING
         """The request's query, which `top_hits` highlights."""
         self.primary_term = 1

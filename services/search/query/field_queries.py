@@ -34,6 +34,8 @@ def field_options(kind: str, body: Any) -> Options:
 
 
 def _match(leaves: Leaves, field: Field, options: Options) -> q.Query:
+    if options.name in ("match", "match_bool_prefix") and "slop" in options.unread:
+        raise SearchError(PARSING, f"[{options.name}] query does not support [slop]")
     text = options.text("query")
     match_options = read_match_options(leaves.mapping, options)
     query = match_text(leaves, field, text, match_options, MATCH_QUERIES[options.name])

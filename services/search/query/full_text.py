@@ -122,7 +122,7 @@ def _match_synonyms(
     leaves: Leaves, field: Field, groups: list[list[list[Token]]], options: MatchOptions
 ) -> q.Query | None:
     """Returns one clause for each group of synonyms, in which a synonym of several words must match as a whole."""
-    uses_phrases = options.synonym_phrases and field.type == "text"
+    uses_phrases = options.synonym_phrases and field.type == "text" and field.has_positions
     all_words = replace(options, operator="and", slop=0)
     clauses: list[q.Query] = []
     for synonyms in groups:
@@ -173,6 +173,11 @@ def _completions(leaves: Leaves, field: Field, prefixes: list[str], options: Mat
 
 def _phrase(leaves: Leaves, field: Field, path: Path, options: MatchOptions, *, ends_with_prefix: bool) -> q.Query:
     """Returns one phrase for each combination of the alternatives at each position."""
+    if not field.has_positions:
+        if options.lenient:
+            return q.NOTHING
+        reason = f"field:[{field.name}] was indexed without position data; cannot run PhraseQuery"
+        raise SearchError(QUERY_SHARD, reason)
     combinations = 1
     for terms in path.values():
         combinations *= len(terms)

@@ -99,8 +99,6 @@ def _read_template(compiler: QueryCompiler, options: Options, highlighter: str, 
         length_max=min(requested_length or ANALYZED_LENGTH_MAX, ANALYZED_LENGTH_MAX),
     )
     options.finish(*_IGNORED_OPTIONS)
-    if not template.trim or template.by_score or requested_length:
-        compiler.needs_marker = True
     return template
 
 

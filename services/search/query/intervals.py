@@ -78,6 +78,8 @@ def _text_field(leaves: Leaves, name: str) -> Field:
         return Field(name, "text", f"t:{name}", search_analyzer=analyzer)
     if field.type != "text" or not field.searchable:
         raise SearchError(QUERY_SHARD, f"Cannot run a query on positions of the field [{name}], which is not text")
+    if not field.has_positions:
+        raise SearchError(QUERY_SHARD, f"Cannot create intervals over field [{name}] with no positions indexed")
     return field
 
 

@@ -18,7 +18,7 @@ from services.search.mapping.settings import setting_limit
 from services.search.options import as_list, as_text
 from services.search.query import shingles
 from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, regexp_bytes, wildcard_bytes
-from services.search.query.combining import constant_score
+from services.search.query.combining import boosted, constant_score
 from services.search.query.limits import CLAUSES_MAX
 from services.search.query.match_options import NO_FUZZINESS, MatchOptions, edit_distance
 from services.search.query.metadata import METADATA
@@ -130,6 +130,9 @@ class Leaves:
     def term(self, field: Field, value: Any) -> q.Query:
         """Returns the query for one exact value, which is not analyzed."""
         self.count_clauses()
+        return boosted(self._exact_value(field, value), field.boost)
+
+    def _exact_value(self, field: Field, value: Any) -> q.Query:
         check_searchable(field)
         if field.type == "text":
             return with_similarity(field, q.Term(field.key, as_text(value)))
@@ -249,7 +252,8 @@ def is_unindexed(field: Field) -> bool:
 def check_searchable(field: Field) -> None:
     """Raises SearchError if the index lacks the values of a field."""
     field.require_implemented()
-    if is_unindexed(field) or (field.type == "text" and not field.searchable):
+    needs_index = field.type == "text" or not field.has_doc_values
+    if is_unindexed(field) or (needs_index and not field.searchable):
         raise SearchError(QUERY_SHARD, f"Cannot search on field [{field.name}] since it is not indexed.")
 
 

@@ -10,7 +10,6 @@ EXPRESSION_DEPTH_MAX = 40
 """The levels of a regular expression or a `simple_query_string`, in which an operator can also add a level."""
 QUERY_TEXT_LENGTH_MAX = 100_000
 SLOP_MAX = 10_000
-BOOST_MAX = 1e6
 RESULTS_MAX = 10_000
 """The neighbors of a vector search, and the options of a suggester. It equals the default result window."""
 TAG_LENGTH_MAX = 256

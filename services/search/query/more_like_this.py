@@ -11,11 +11,12 @@ from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.analysis import Analyzer
 from services.search.mapping.documents import field_values
 from services.search.mapping.fields import Field
+from services.search.mapping.limits import BOOST_MAX
 from services.search.options import Options, as_list, as_text
 from services.search.query.combining import minimum_should_match
 from services.search.query.field_selection import select_fields
 from services.search.query.leaves import STRING_TYPES, Leaves
-from services.search.query.limits import BOOST_MAX, CLAUSES_MAX
+from services.search.query.limits import CLAUSES_MAX
 from services.search.query.match_options import read_analyzer
 
 EXAMPLES_LENGTH_MAX = 1_000_000

@@ -10,12 +10,7 @@ from services.search.options import Options, as_list
 from services.search.plan import SCORE, Page, SortKey
 from services.search.query.dsl import QueryCompiler
 from services.search.query.highlights import compile_highlights
-from services.search.query.returned_fields import (
-    METADATA_DOC_VALUES,
-    PATTERNS_MAX,
-    limit_exceeded,
-    with_returned_fields,
-)
+from services.search.query.returned_fields import PATTERNS_MAX, limit_exceeded, with_returned_fields
 from services.search.query.sort import check_doc_values, compile_after, compile_sort, field_value
 
 __all__ = ["PATTERNS_MAX", "check_doc_values", "compile_page", "field_value"]
@@ -75,11 +70,7 @@ def compile_page(
         scores=options.flag("track_scores") or explain or is_sorted_by_score,
         explain=explain,
     )
-    page = with_returned_fields(page, compiler, options)
-    has_metadata = any(name in page.docvalue_fields for name in METADATA_DOC_VALUES)
-    if explain or page.formats or not page.ids or has_metadata:
-        compiler.needs_marker = True
-    return page
+    return with_returned_fields(page, compiler, options)
 
 
 def _reject_script_fields(mapping: Mapping, scripts: dict[str, Any]) -> None:

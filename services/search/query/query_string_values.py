@@ -129,6 +129,9 @@ class ValueBuilder:
         queries = []
         has_failed = False
         for field, boost in target.fields:
+            if not field.searchable and not field.has_doc_values:  # OpenSearch skips such a field here.
+                has_failed = True
+                continue
             try:
                 query = build(field)
             except SearchError as error:

@@ -9,6 +9,7 @@ from services.search.aggregations.compiler import AggregationCompiler
 from services.search.engine import field_kinds
 from services.search.engine import query as q
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.mapping.limits import BOOST_MAX
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list
@@ -17,7 +18,7 @@ from services.search.query.combining import boosted
 from services.search.query.dsl import QueryCompiler, in_scope
 from services.search.query.inner_hits import nested_inner_hits, with_collapse
 from services.search.query.knn import compile_top_level_knn
-from services.search.query.limits import BOOST_MAX, LONG_MAX
+from services.search.query.limits import LONG_MAX
 from services.search.query.page import compile_page
 from services.search.query.scoring import compile_rescore
 from services.search.suggest.compiler import compile_suggesters
@@ -95,7 +96,6 @@ def compile_search(
     if named or inner_hits:
         named_scores = options.flag("include_named_queries_score")
         page = replace(page, named=named, named_scores=named_scores, inner_hits=nested_inner_hits(compiler, inner_hits))
-        compiler.needs_marker = True
 
     root_filters = [in_scope("")] if mapping.has_nested else []
     if root_filters and _matches_only_roots(mapping, query):
@@ -107,8 +107,6 @@ def compile_search(
     if options.unread:
         visible_documents = q.filtered(q.All(), *root_filters, *alias_filters)
         plan = _with_remaining_options(plan, compiler, options, visible_documents)
-    if compiler.needs_marker:
-        plan = replace(plan, query=q.Marker(plan.query))
     return plan
 
 
@@ -200,8 +198,6 @@ def _with_rare_options(plan: Plan, compiler: QueryCompiler, options: Options) ->
     if options.has("min_score"):
         query = q.MinScore(query, options.number("min_score", 0, -q.SCORE_MAX, q.SCORE_MAX))
     suggesters = compile_suggesters(compiler.mapping, options.object("suggest"))
-    if page.collapse or page.rescore or suggesters:
-        compiler.needs_marker = True
     options.choice("profile", ("false",), "false")
     options.choice("terminate_after", ("0",), "0")
     # Reading an empty option accepts it. One that has a value stays unread, so the caller rejects it.

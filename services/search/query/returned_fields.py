@@ -15,6 +15,7 @@ from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list, check_patterns
 from services.search.plan import Page
 from services.search.query.dsl import QueryCompiler
+from services.search.query.sort import check_doc_values
 
 PATTERNS_MAX = 1024
 """The names and patterns of fields in the options of one kind of hits."""
@@ -42,7 +43,7 @@ def limit_exceeded(option: str, setting: str, limit: int, count: int) -> SearchE
 def with_returned_fields(page: Page, compiler: QueryCompiler, options: Options) -> Page:
     """Returns `page` with the parts of the source and the fields that the options select."""
     source = options.get("_source", default="stored_fields" not in options.unread)
-    includes, excludes = _source_patterns(source)
+    includes, excludes = parse_source_patterns(source)
     stored_patterns = options.texts("stored_fields")
     field_requests = _read_requests(options, "fields")
     docvalue_requests = _read_requests(options, "docvalue_fields")
@@ -78,7 +79,7 @@ def with_returned_fields(page: Page, compiler: QueryCompiler, options: Options) 
     )
 
 
-def _source_patterns(source: Any) -> tuple[list[str], list[str]]:
+def parse_source_patterns(source: Any) -> tuple[list[str], list[str]]:
     """Returns the included and the excluded patterns of the option `_source`."""
     if isinstance(source, bool):
         return [], []
@@ -135,6 +136,8 @@ def _formats_by_name(
     for request in dict.fromkeys(requests):
         fields = _selected_fields(compiler.mapping, request.pattern)
         for name, field in fields.items():
+            if is_doc_value and not field.has_doc_values:
+                check_doc_values(field)
             if request.format:
                 _check_field_format(name, field, request.format, is_doc_value=is_doc_value)
             if is_doc_value and name in formats:

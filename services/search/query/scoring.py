@@ -6,11 +6,11 @@ from typing import Any
 from services.search.engine import query as q
 from services.search.engine.score_functions import Feature, Function, Proximity
 from services.search.errors import ILLEGAL_ARGUMENT, QUERY_SHARD, SearchError, unsupported
+from services.search.mapping.limits import BOOST_MAX
 from services.search.options import Options, as_list
 from services.search.query.combining import boosted, read_boost
 from services.search.query.knn import Compile, compile_knn, knn_script
 from services.search.query.leaves import Leaves
-from services.search.query.limits import BOOST_MAX
 from services.search.query.score_functions import (
     DATE_TYPES,
     FUNCTIONS,

@@ -38,10 +38,7 @@ def compile_sort(compiler: QueryCompiler, body: Any, scope: str) -> list[SortKey
             entries.append((as_text(criterion), None))
     if len(entries) > SORT_KEYS_MAX:
         raise unsupported(f"a sort with more than {SORT_KEYS_MAX} keys")
-    keys = [_sort_key(compiler, name, key_body, scope) for name, key_body in entries]
-    if any(map(_needs_marker, keys)):
-        compiler.needs_marker = True
-    return keys
+    return [_sort_key(compiler, name, key_body, scope) for name, key_body in entries]
 
 
 def compile_after(mapping: Mapping, sort: list[SortKey], values: list[Any]) -> list[Any]:
@@ -93,19 +90,15 @@ def check_doc_values(field: Field) -> None:
     field.require_implemented()
     if field.bound is not None or field.vector is not None or field.type == "completion":
         raise unsupported(f"sorting or aggregating the field [{field.name}] of type [{field.type}]")
+    if not field.has_doc_values and has_column(field):
+        reason = f"Can't load fielddata on [{field.name}] because fielddata is unsupported on fields of type"
+        raise SearchError(ILLEGAL_ARGUMENT, f"{reason} [{field.type}]. Use doc values instead.")
     if not has_column(field):
         reason = (
             "Text fields are not optimised for operations that require per-document field data like aggregations and "
             f"sorting. Please use a keyword field instead of [{field.name}] of type [{field.type}]."
         )
         raise SearchError(ILLEGAL_ARGUMENT, reason)
-
-
-def _needs_marker(key: SortKey) -> bool:
-    """Returns whether a key has an option that nodes of earlier releases would ignore."""
-    if key.origins or key.nested or key.format:
-        return True
-    return key.scale != 1 or key.mode == "median" or key.type == "text"
 
 
 def _is_missing(key: SortKey, value: Any) -> bool:

@@ -43,8 +43,6 @@ def _ignored_restriction(kind: str, options: dict[str, Any]) -> str:
         return "[max_expansions] of 0"
     if options.get("default_field") and options.get("fields"):
         return "both [default_field] and [fields]"
-    if kind in ("match", "match_bool_prefix") and options.get("slop"):
-        return "[slop], which applies only to phrases,"
     if kind == "range" and _cancels_a_bound(options):
         return "a bound that a later option replaces"
     return ""

@@ -17,13 +17,7 @@ from lab.sim.faults.processes import CrashAtFailpoint
 from lab.sim.faults.schedule import inject_swarm_faults
 from lab.sim.histories import HistoryCollection
 from lab.sim.placement import MOVE_FAULTS, NODES_MAX, MoveSchedule, fast_moves, placement_settings
-from lab.sim.scenario_config import (
-    GuaranteeViolation,
-    InvariantViolation,
-    ScenarioConfig,
-    liveness_deadline,
-    poll_until,
-)
+from lab.sim.scenario_config import GuaranteeViolation, ScenarioConfig, liveness_deadline, poll_until
 from runtime import Runtime
 from runtime.sim import SimLimits, World
 from services.search.catalog.model import Catalog
@@ -69,8 +63,7 @@ async def _run(cluster: SimCluster, *clients: Callable[[Runtime], Coroutine[Any,
     async with liveness_deadline(cluster.world, RUN_S_MAX, "the clients do not finish"):
         tasks = [host.boot(main) for host, main in zip(cluster.clients, clients, strict=True)]
         await asyncio.gather(*tasks)
-    if cluster.broken:
-        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    cluster.verify_invariants()
 
 
 async def _write_at_random(world: World, client: SearchClient) -> str:

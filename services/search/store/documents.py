@@ -14,11 +14,12 @@ import msgspec
 from cluster.pipeline import AccessDenied, Caller
 from cluster.replica import ReplicaError
 from runtime import Randomness
-from services.search.catalog.model import Catalog, Index, choose_shard, index_not_found
+from services.search.catalog.model import Catalog, Index, index_not_found
+from services.search.catalog.routing import shard_function
 from services.search.catalog.store import BLOCK_DELAY_S, CatalogStore, same_index
 from services.search.engine.interface import IndexBusy, QueryFailed
 from services.search.errors import QUERY_SHARD, SearchError, ShardNotLocal
-from services.search.faults import RefreshPoints
+from services.search.indexing.refresh_points import RefreshPoints
 from services.search.mapping.mapping import requires_routing
 from services.search.permissions import to_security_exception
 from services.search.result_size import NODE_BYTES_MAX, NodeMemory, ResultSize
@@ -101,6 +102,7 @@ def _routing_missing(index: Index, document_id: str) -> SearchError:
 def _assign_shards(index: Index, operations: list[Operation]) -> None:
     """Sets the shard, the source and the primary term of each operation."""
     keys = index.shard_keys
+    choose_shard = shard_function(index.settings)
     needs_routing = requires_routing(index.mappings)
     term = index.primary_term
     for operation in operations:
@@ -108,7 +110,7 @@ def _assign_shards(index: Index, operations: list[Operation]) -> None:
         operation.primary_term = term
         if operation.if_primary_term is not None and operation.if_primary_term != term:
             write.if_sequence = VERSION_MAX  # No document has it, so the write gets a conflict.
-        operation.key = choose_shard(keys, write.routing or write.id)
+        operation.key = keys[choose_shard(write.routing or write.id)]
         operation.source = write.source
         if needs_routing and write.routing is None:
             _fail([operation], _routing_missing(index, write.id))
@@ -362,7 +364,7 @@ class DocumentStore:
     async def _write_shard(self, index: Index, key: bytes, operations: list[Operation], refresh: bool) -> None:
         """Proposes the operations in batches. After a failure, the later batches fail without being proposed."""
         points = self.refresh_points
-        if points is not None and points.pipeline.fault_injector is not None and not refresh:
+        if points is not None and not refresh and points.is_due(index.settings, key):
             await self._record_refresh_point(points, index, key)
         for planned in command_batches(operations):
             await self._throttle(key, len(planned))
@@ -376,13 +378,11 @@ class DocumentStore:
                 return
 
     async def _record_refresh_point(self, points: RefreshPoints, index: Index, key: bytes) -> None:
-        """Records the state of a shard before a write, for the fault rule `stale`."""
-        if not points.is_due(index, key):
-            return
+        """Records the state of a shard before a write."""
         with suppress(ReplicaError, ShardNotLocal):  # The write reports its own failure.
             started_s = points.pipeline.now_s()
             if await self._reads.read_barrier(key):
-                await points.record(key, started_s)
+                await points.record(index.settings, key, started_s)
 
     async def _write_batch(self, index: Index, key: bytes, batch: list[Operation], refresh: bool) -> None:
         """Proposes one command, and sets the results. Raises the error for the operations that have none yet."""

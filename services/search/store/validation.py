@@ -7,7 +7,6 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from services.search.catalog.compatibility import require_compatible
 from services.search.catalog.model import Catalog, Index, require_unblocked
 from services.search.catalog.store import ATTEMPTS_MAX, CatalogStore, same_index
 from services.search.engine.deadline import check_deadline
@@ -25,9 +24,7 @@ class Validation(NamedTuple):
     rejected: list[tuple[Operation, SearchError]]
 
 
-def validate_documents(
-    mapping: Mapping, operations: list[Operation], *, may_extend: bool = True, has_older_member: bool = False
-) -> Validation:
+def validate_documents(mapping: Mapping, operations: list[Operation], *, may_extend: bool = True) -> Validation:
     """Validates documents in order, each with the new fields of the earlier ones. It changes no operation.
 
     Without `may_extend`, a new field raises UnmappedFields.
@@ -36,8 +33,6 @@ def validate_documents(
     for operation in operations:
         try:
             extended = validate_document(mapping, operation.source, may_extend=may_extend)
-            if has_older_member and extended is not mapping:
-                require_compatible(extended.settings, extended.definition)
         except SearchError as error:
             check_deadline()  # A timeout ends the whole step. It does not show that the document is invalid.
             rejected.append((operation, error.detached()))
@@ -75,10 +70,6 @@ class DocumentValidator:
         """Returns None if another request has changed the mapping first."""
         old = await self._catalog.mapping(index, budget)
         new, rejected = await self._validate(index, old, operations, budget)
-        if new is not old and await self._catalog.has_older_member():
-            # The catalog would reject the new fields of all documents together.
-            validate_separately = partial(validate_documents, old, operations, has_older_member=True)
-            new, rejected = await budget.run_in_thread(validate_separately)
         if new is not old:
             extended = replace(index, mappings=new.definition)
             del new  # Many requests can wait for the catalog, each with its own mapping.

@@ -15,9 +15,9 @@ from cluster.pipeline.faults.fault import Fault
 from cluster.pipeline.faults.http import Execute, HttpFaultSupport
 from cluster.pipeline.faults.rule import ERROR, PARTIAL, FaultKind
 from cluster.pipeline.http_api import HttpRequest
-from net.http import Response
+from net.http import Response, json_response
 from services.tables import errors
-from services.tables.api.operations import json_response, page_token
+from services.tables.api.operations import page_token
 
 _COMMITS = ("updateTable", "replaceView", "commitTransaction")
 _LISTINGS = ("listNamespaces", "listTables", "listViews")

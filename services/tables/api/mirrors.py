@@ -15,13 +15,13 @@ from services.tables.catalog import Catalog
 from services.tables.errors import BAD_REQUEST, CatalogError, require
 from services.tables.metadata.table import TableBuilder
 from services.tables.mirror.authorization import owner_of, reject_denied_table, require_mirror_grants
-from services.tables.mirror.columns import is_strict
 from services.tables.mirror.commands import StartMirror, StopMirror, check_topic
 from services.tables.mirror.definition import (
     COMPACTION_SKIPPED,
+    DECLARED_UNITS_DECODING,
+    DECLARED_UNITS_FEATURE,
     DEFAULT_INTERVAL_S,
     EXTENDED_DECODING,
-    EXTENDED_DECODING_FEATURE,
     Mirror,
     MirrorFailed,
     MirrorStatus,
@@ -70,11 +70,10 @@ class MirrorsApi:
         problem = missing_extra_message()
         require(not problem, problem)
         self._catalog.require_free_space()
-        if await self._is_supported(EXTENDED_DECODING_FEATURE):
-            mirror = replace(mirror, decoding=EXTENDED_DECODING)
+        if await self._is_supported(DECLARED_UNITS_FEATURE):
+            mirror = replace(mirror, decoding=DECLARED_UNITS_DECODING)
         else:
-            message = "these column names, paths or types are available when all members of tables have been upgraded"
-            require(is_strict(mirror.columns), message)
+            mirror = replace(mirror, decoding=EXTENDED_DECODING)
         await self._check_table(mirror, caller)
         await self._catalog.propose(StartMirror(mirror))
         return _mirror_message(mirror, MirrorStatus())

@@ -6,11 +6,10 @@ from hashlib import sha256
 from typing import Annotated, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import parse_qsl, unquote
 
-import msgspec
 from msgspec import Meta, Raw
 
 from cluster.pipeline import Caller
-from net.http import Request, Response
+from net.http import Request, Response, json_response
 from net.rpc.response_budget import ResponseBudget
 from services.tables import errors
 from services.tables.catalog import Catalog, MetadataFile
@@ -80,11 +79,6 @@ class Call(NamedTuple):
 
 
 Operation: TypeAlias = Callable[[Call], Awaitable[Response]]
-
-
-def json_response(document: object, status: int = 200, headers: Iterable[tuple[str, str]] = ()) -> Response:
-    """Returns a response with a JSON body."""
-    return Response(status, msgspec.json.encode(document), "application/json", tuple(headers))
 
 
 def _etag(location: str, digest: str) -> str:

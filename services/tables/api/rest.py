@@ -11,10 +11,10 @@ from cluster.pipeline import AccessDenied, Caller, DenialReason, Pipeline
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.permissions import ANY_CLIENT
 from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandler
-from net.http import Request, Response
+from net.http import Request, Response, json_response
 from services.tables import errors
 from services.tables.api.faults import IcebergFaultSupport
-from services.tables.api.operations import TRANSACTION_TABLES_MAX, Call, Operation, Operations, json_response
+from services.tables.api.operations import TRANSACTION_TABLES_MAX, Call, Operation, Operations
 from services.tables.catalog import Catalog
 from services.tables.errors import CatalogError, require
 from services.tables.metadata.documents import REQUEST_BYTES_MAX, REQUEST_VALUES_MAX, Document, count_values

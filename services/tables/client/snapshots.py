@@ -24,7 +24,9 @@ from pyiceberg.table.update import (
     AssertCurrentSchemaId,
     AssertRefSnapshotId,
     AssertTableUUID,
+    SetPropertiesUpdate,
     SetSnapshotRefUpdate,
+    TableUpdate,
 )
 from pyiceberg.typedef import EMPTY_DICT
 
@@ -45,8 +47,10 @@ def commit_snapshot(
     added: Sequence[DataFile],
     replaced: Collection[DataFile] = (),
     summary: Mapping[str, str] = EMPTY_DICT,
+    *,
+    properties: Mapping[str, str] = EMPTY_DICT,
 ) -> None:
-    """Adds data files, which may replace files with the same rows, and updates `table`.
+    """Adds data files, which may replace files with the same rows, sets `properties`, and updates `table`.
 
     Raises CommitFailedException if the branch has moved or the schema has changed since `table` was loaded.
     """
@@ -84,10 +88,10 @@ def commit_snapshot(
             "summary": {"operation": operation, **totals.additional_properties, **summary},
         }
     )
-    _commit_to_main(table, snapshot, parent)
+    _commit_to_main(table, snapshot, parent, properties)
 
 
-def _commit_to_main(table: Table, snapshot: Snapshot, parent: Snapshot | None) -> None:
+def _commit_to_main(table: Table, snapshot: Snapshot, parent: Snapshot | None, properties: Mapping[str, str]) -> None:
     """Adds a snapshot and moves the main branch from `parent` to it, and updates `table`."""
     metadata = table.metadata
     snapshot_id = snapshot.snapshot_id
@@ -97,7 +101,10 @@ def _commit_to_main(table: Table, snapshot: Snapshot, parent: Snapshot | None) -
     is_unchanged = AssertRefSnapshotId.model_validate({"ref": MAIN_BRANCH, "snapshot-id": parent_id})
     has_same_schema = AssertCurrentSchemaId.model_validate({"current-schema-id": metadata.current_schema_id})
     requirements = AssertTableUUID(uuid=metadata.table_uuid), is_unchanged, has_same_schema
-    response = table.catalog.commit_table(table, requirements, (AddSnapshotUpdate(snapshot=snapshot), move))
+    updates: list[TableUpdate] = [AddSnapshotUpdate(snapshot=snapshot), move]
+    if properties:
+        updates.append(SetPropertiesUpdate(updates=dict(properties)))
+    response = table.catalog.commit_table(table, requirements, tuple(updates))
     table.metadata = response.metadata
     table.metadata_location = response.metadata_location
 

@@ -23,7 +23,7 @@ DIGITS_MAX = 1000
 """The limit on the length of a number, and on its exponent and scale."""
 INFERRED_S_MIN = 946_684_800
 INFERRED_S_MAX = 4_102_444_800
-"""The years 2000 to 2099. A number without a unit has the one unit that puts it in this range."""
+"""The years 2000 to 2099. With `Column.infers_unit`, a number has the one unit that puts it in this range."""
 _DAY_US = 86_400_000_000
 _UNIT_US: dict[str, int | Decimal] = {"s": 1_000_000, "ms": 1000, "us": 1, "ns": Decimal("0.001")}
 _CONNECT = "org.apache.kafka.connect.data."
@@ -192,12 +192,13 @@ def _parse_instant(text: str) -> datetime:
 def _infer_unit(number: Decimal, column: Column) -> int | Decimal:
     if column.kind == "date":
         return _DAY_US
-    for unit_us in _UNIT_US.values():
-        if not number:  # Zero is the same time in every unit.
-            return unit_us
-        epoch_us = _EXACT.multiply(number, unit_us)
-        if INFERRED_S_MIN * 10**6 <= epoch_us < INFERRED_S_MAX * 10**6:
-            return unit_us
+    if not number:  # Zero is the same time in every unit.
+        return _UNIT_US["s"]
+    if column.infers_unit:
+        for unit_us in _UNIT_US.values():
+            epoch_us = _EXACT.multiply(number, unit_us)
+            if INFERRED_S_MIN * 10**6 <= epoch_us < INFERRED_S_MAX * 10**6:
+                return unit_us
     raise ValueError(f"the unit of the time is unknown; declare it, as in {column.kind}/ms")
 
 

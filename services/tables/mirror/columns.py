@@ -12,7 +12,7 @@ NAME_CHARACTERS_MAX = 255
 PATH_LEVELS_MAX = 16
 DECIMAL_DIGITS_MAX = 38
 STRICT_TYPES = ("boolean", "int", "long", "double", "string", "date", "timestamptz", "json")
-"""The types of release 0.4."""
+"""The types of the strict decoding."""
 COLUMN_TYPES = (*STRICT_TYPES, "timestamp", "time", "binary", "decimal(P,S)")
 TIME_UNITS = ("s", "ms", "us", "ns")
 TIMESTAMP_COLUMN = "_timestamp"
@@ -48,6 +48,8 @@ class Column(Struct, frozen=True):
     """The unit of a numeric time, or the encoding of a decimal's string."""
     precision: int = 0
     scale: int = 0
+    infers_unit: bool = False
+    """Whether a Unix time needs no declared unit, as in the tables of releases 0.5 and 0.6."""
 
     @property
     def iceberg_type(self) -> str:
@@ -78,7 +80,7 @@ def format_schema(declarations: Iterable[Declaration]) -> str:
 
 
 def is_strict(declarations: Iterable[Declaration]) -> bool:
-    """Returns whether release 0.4 accepts the declarations."""
+    """Returns whether the strict decoding supports the declarations."""
     return all(_STRICT_NAME.fullmatch(field) and column_type in STRICT_TYPES for field, column_type in declarations)
 
 

@@ -4,8 +4,7 @@ The table's offsets are the only durable state, and are set before the first rec
 loads the table and continues from them, so it does not need to know whether its last commit succeeded.
 
 A new table starts at the oldest retained record, or at offset 0 if the mirror has waited for the topic to be created.
-Only the worker's memory records that wait, and the offsets of a dropped table. A topic that was restored from an older
-backup is detected only while it ends before the table's offsets.
+Only the worker's memory records that wait, and the offsets of a dropped table. `tails.py` detects a restored topic.
 """
 
 from collections.abc import Callable
@@ -33,6 +32,7 @@ from services.tables.mirror.definition import Mirror, MirrorFailed, MirrorStatus
 from services.tables.mirror.layout import NEW_TABLE, TOPIC_PROPERTY, Layout, plan_layout
 from services.tables.mirror.partitions import daily_spec, write_batches
 from services.tables.mirror.rows import RowDecoder, table_schema
+from services.tables.mirror.tails import TAILS_PROPERTY, TailCollector, format_tails, read_tails, verify_tails
 from services.tables.mirror.topics import TopicNotFoundError, TopicReader, TopicState, lag
 
 TOPIC_ID_PROPERTY = "orrery.topic-id"
@@ -136,6 +136,10 @@ class Copier:
         # A partition that the table does not know yet is read from offset 0, so that none of its records is skipped.
         initial = dict.fromkeys(self._topic.latest, 0) | start
         end = dict(initial)  # `TopicReader.read` advances these offsets.
+        tails = read_tails(table.properties)
+        lagging = [partition for partition, latest in self._topic.latest.items() if initial[partition] < latest]
+        verify_tails(self._reader, self._mirror.topic, self._topic, tails, lagging)
+        collector = TailCollector()
         batches = []
         size = 0
         schema_id = table.metadata.current_schema_id
@@ -143,6 +147,7 @@ class Copier:
         deadline_s = self._clock.monotonic_s() + BATCH_S_MAX
         for records in self._reader.read(self._mirror.topic, self._topic, end):
             batches.append(decoder.decode(records))
+            collector.add(records)
             size += batches[-1].nbytes
             if size >= BATCH_BYTES_MAX or self._clock.monotonic_s() > deadline_s:
                 break
@@ -152,11 +157,12 @@ class Copier:
         # Topic IDs are never reused, so an unchanged ID proves that all records came from the table's topic.
         self._check_identity(table, self._reader.describe(self._mirror.topic))
         summary = {START_OFFSETS: format_offsets(start), END_OFFSETS: format_offsets(end)}
+        properties = {TAILS_PROPERTY: format_tails(tails | collector.tails(end))}
         for attempt in range(1, COMMIT_ATTEMPTS_MAX + 1):
             if table.metadata.current_schema_id != schema_id:
                 break  # The files may fill a dropped column. The next batch reads these records again.
             try:
-                commit_snapshot(table, int(self._clock.wall_s() * 1000), files, summary=summary)
+                commit_snapshot(table, int(self._clock.wall_s() * 1000), files, summary=summary, properties=properties)
                 break
             except CommitFailedException:
                 table.refresh()  # This raises if the table was dropped and created again.

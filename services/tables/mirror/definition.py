@@ -20,8 +20,11 @@ DEFAULT_INTERVAL_S = 10
 INTERVAL_S_MAX = 3600
 STRICT_DECODING = 1
 EXTENDED_DECODING = 2
-"""The versions of the rules that convert values to columns. `values.py` implements them."""
-EXTENDED_DECODING_FEATURE = "extended-mirror-decoding"
+DECLARED_UNITS_DECODING = 3
+"""The versions of the rules that convert values to columns. `values.py` implements them. The third is the extended
+decoding, except that it does not infer the unit of a Unix time.
+"""
+DECLARED_UNITS_FEATURE = "declared-mirror-time-units"
 _TOPIC = re.compile(r"[A-Za-z0-9._-]{1,249}")
 _TABLE = re.compile(r"[A-Za-z0-9_-]{1,255}(?:\.[A-Za-z0-9_-]{1,255}){1,16}")
 

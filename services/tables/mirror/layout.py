@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from runtime.decode_errors import DECODE_ERRORS
 from services.tables.errors import CatalogError
@@ -24,15 +25,23 @@ from services.tables.mirror.columns import (
     parse_columns,
     split_schema,
 )
-from services.tables.mirror.definition import EXTENDED_DECODING, STRICT_DECODING, Mirror, MirrorFailed
+from services.tables.mirror.definition import (
+    DECLARED_UNITS_DECODING,
+    EXTENDED_DECODING,
+    STRICT_DECODING,
+    Mirror,
+    MirrorFailed,
+)
 
 TOPIC_PROPERTY = "orrery.topic"
 SCHEMA_PROPERTY = "orrery.schema"
 """The columns that mirrors have filled, in the syntax of `--schema`."""
 FIELD_IDS_PROPERTY = "orrery.field-ids"
+UNITS_PROPERTY = "orrery.time-units"
+"""It is `declared` if the table has DECLARED_UNITS_DECODING."""
 NEW_TABLE = "mirror the topic to a new table with --table"
 _EXTENDED_MARK = (OPERATION_COLUMN, "string")
-"""The entry of SCHEMA_PROPERTY that selects the extended decoding. Release 0.4 fails the mirror when it reads it."""
+"""The entry of SCHEMA_PROPERTY that selects the extended decoding."""
 
 
 class _FieldIds(Struct):
@@ -50,11 +59,12 @@ class Layout(Struct, frozen=True):
 
     @property
     def columns(self) -> tuple[Column, ...]:
-        return parse_columns(self.declarations)
+        infers_unit = self.decoding == EXTENDED_DECODING
+        return tuple(replace(column, infers_unit=infers_unit) for column in parse_columns(self.declarations))
 
     @property
     def is_extended(self) -> bool:
-        return bool(self.declarations) and self.decoding == EXTENDED_DECODING
+        return bool(self.declarations) and self.decoding >= EXTENDED_DECODING
 
     def column_types(self) -> dict[str, str]:
         """Returns the Iceberg type of each column that the mirror writes, in the order of a new table."""
@@ -69,10 +79,13 @@ class Layout(Struct, frozen=True):
         declarations = list(self.declarations)
         if self.is_extended:
             declarations.append(_EXTENDED_MARK)
-        return {
+        properties = {
             SCHEMA_PROPERTY: format_schema(declarations),
             FIELD_IDS_PROPERTY: msgspec.json.encode(ids).decode(),
         }
+        if self.is_extended and self.decoding == DECLARED_UNITS_DECODING:
+            properties[UNITS_PROPERTY] = "declared"
+        return properties
 
 
 def plan_layout(
@@ -110,8 +123,11 @@ def plan_layout(
     if declared and omitted:
         raise MirrorFailed(f"--schema lacks the column {min(omitted)}; add it, or drop the column from the table")
     declarations = mirror.columns or tuple(filled.values())
-    if _EXTENDED_MARK in entries or not is_strict(declarations):
-        layout = Layout(declarations, EXTENDED_DECODING)
+    if _EXTENDED_MARK in entries:
+        has_declared_units = properties.get(UNITS_PROPERTY) == "declared"
+        layout = Layout(declarations, DECLARED_UNITS_DECODING if has_declared_units else EXTENDED_DECODING)
+    elif not is_strict(declarations):
+        layout = Layout(declarations, max(mirror.decoding, EXTENDED_DECODING))
     else:
         layout = Layout(declarations, STRICT_DECODING if stored else mirror.decoding)
     try:

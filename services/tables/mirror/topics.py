@@ -27,6 +27,8 @@ from services.tables.client.connection import Connection
 REQUEST_TIMEOUT_S = 5.0
 STALL_S_MAX = 5.0
 """The time without progress after which a read ends, so that an unavailable partition does not block the others."""
+PATIENT_STALL_S_MAX = 30.0
+"""The same time for a read that would otherwise be repeated from its start, as on a slow machine."""
 POLL_RECORDS = 16
 """The records per poll. A poll is decoded before its size is known, and a record with the most headers takes 25 MB."""
 POLL_S = 0.05
@@ -134,24 +136,29 @@ class TopicReader:
         latest = OffsetSpec.latest()
         return TopicState(str(description.topic_id), list_offsets(earliest), list_offsets(latest))
 
-    def read(self, topic: str, state: TopicState, offsets: dict[int, int]) -> Iterator[list[Message]]:
+    def read(
+        self, topic: str, state: TopicState, offsets: dict[int, int], *, is_patient: bool = False
+    ) -> Iterator[list[Message]]:
         """Yields records from `offsets` until about `state.latest`. Raises KafkaException.
 
         Before each yield, `offsets` is advanced past the records, and past transaction markers and aborted records.
+        The read after a stall is always patient.
         """
         # The client library skips aborted records silently, and only its statistics show that progress. They would
-        # accumulate in an idle consumer, so they are enabled only after a stall, and for one read.
-        has_stalled = state.id in self._stalled_topics
-        self._stalled_topics.discard(state.id)
-        if has_stalled or self._consumer is None or self._position != (state.id, offsets):
+        # accumulate in an idle consumer, so they are enabled only for a patient read.
+        if not is_patient and state.id in self._stalled_topics:
+            self._stalled_topics.remove(state.id)
+            is_patient = True
+        if is_patient or self._consumer is None or self._position != (state.id, offsets):
             self.close_consumer()
-            statistics = {"statistics.interval.ms": 500, "stats_cb": self._on_statistics} if has_stalled else {}
+            statistics = {"statistics.interval.ms": 500, "stats_cb": self._on_statistics} if is_patient else {}
             self._consumer = Consumer(self._settings | _CONSUMER_SETTINGS | statistics)
             self._consumer.assign([TopicPartition(topic, partition, offset) for partition, offset in offsets.items()])
+        stall_s_max = PATIENT_STALL_S_MAX if is_patient else STALL_S_MAX
         try:
-            yield from self._read_steps(self._consumer, state, offsets)
+            yield from self._read_steps(self._consumer, state, offsets, stall_s_max)
         finally:
-            if has_stalled:
+            if is_patient:
                 self.close_consumer()
 
     def _on_statistics(self, text: str) -> None:
@@ -161,11 +168,13 @@ class TopicReader:
                 self._fetch_offsets = offsets
                 self._progress_s = self._clock.monotonic_s()
 
-    def _read_steps(self, consumer: Consumer, state: TopicState, offsets: dict[int, int]) -> Iterator[list[Message]]:
+    def _read_steps(
+        self, consumer: Consumer, state: TopicState, offsets: dict[int, int], stall_s_max: float
+    ) -> Iterator[list[Message]]:
         self._progress_s = self._clock.monotonic_s()
         initial_offsets = dict(offsets)
         while lag(offsets, state.latest):
-            if self._clock.monotonic_s() - self._progress_s >= STALL_S_MAX:
+            if self._clock.monotonic_s() - self._progress_s >= stall_s_max:
                 self._stalled_topics.add(state.id)
                 return
             self._position = None

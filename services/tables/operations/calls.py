@@ -236,7 +236,7 @@ async def _cancel(_: CallContext, request: _Cancel) -> None:
 
 
 CALLS = {
-    "list": Call(_list_entries, _ListEntries),
+    "list": Call(_list_entries, _ListEntries, for_readers=True),
     "describe": Call(_describe_entry, _DescribeEntry),
     "query": Call(_query, _Query, needs_key=True),
     "cancel": Call(_cancel, _Cancel, needs_key=True),

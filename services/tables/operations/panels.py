@@ -1,10 +1,8 @@
 """The panels of the tables dashboard."""
 
-from plugin.panels import Panel, RequestMetricSpec
+from plugin.panels import Panel, protocol_requests
 
-REQUESTS = RequestMetricSpec(
-    "orrery_tables_request_seconds", "operation", 'orrery_tables_requests_total{SELECTED, status=~"5.."}'
-)
+REQUESTS = protocol_requests("iceberg")
 PANELS = (
     Panel(
         "Commits per second, by status",

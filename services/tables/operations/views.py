@@ -1,4 +1,4 @@
-"""The console's views of tables and mirrors, and of each table's schema, snapshots, files and column statistics."""
+"""The console's views of mirrors, and of each table's schema, snapshots, files and column statistics."""
 
 import asyncio
 import sys
@@ -124,14 +124,6 @@ def _mirror_cell(column: str, mirror: dict[str, Any]) -> object:
 
 
 VIEWS = (
-    ApiView(
-        "Tables and views",
-        "/v1/tables/tables?namespace={prefix}&limit={limit}&page_token={start}",
-        "tables",
-        {"Name": _full_name, "Kind": "kind", "Location": "location"},
-        none="There are no tables. `orrery tables mirror TOPIC` creates one.",
-        next="next_page_token",
-    ),
     ApiView(
         "Mirrors",
         MIRRORS_PATH,

@@ -15,7 +15,7 @@ from cluster.spec import AWS_ROOT_ACCESS_KEY
 from lab.sim.cluster import SimCluster
 from lab.sim.faults.schedule import inject_swarm_faults
 from lab.sim.histories import HistoryCollection
-from lab.sim.scenario_config import InvariantViolation, Patch, ScenarioConfig, liveness_deadline
+from lab.sim.scenario_config import Patch, ScenarioConfig, liveness_deadline
 from net.s3.signature import Credentials
 from runtime.sim import SimHost, SimLimits, SwarmOptions, World
 from services.tables import errors
@@ -135,8 +135,7 @@ async def run_scenario(
         await asyncio.gather(*clients)
         audit = partial(workload.audit, objects=cluster.addresses("objects", "client"), credentials=KEY)
         await world.host("auditor").boot(audit)
-    if cluster.broken:
-        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    cluster.verify_invariants()
 
 
 _check = PointerSwap.check

@@ -1,14 +1,14 @@
 """The gRPC and JSON API with which the console and the CLI query traces and logs."""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from itertools import islice
-from typing import Any
 
 import grpc
 import grpc.aio
 
 from cluster.pb.orrery.telemetry.v1 import telemetry_pb2 as pb
-from net.rpc.servicers import Behavior, Unary, add_servicer
+from net.rpc.servicers import add_servicer, with_status_codes
 from runtime import Clock
 from services.telemetry.api.dropped import DroppedDataReport
 from services.telemetry.logs.queries import search_logs
@@ -60,7 +60,7 @@ class TelemetryApi:
         """Whether the process is shutting down, so that searches no longer wait for new records."""
 
     def register(self, server: grpc.aio.Server) -> None:
-        add_servicer(server, pb.DESCRIPTOR.services_by_name["Telemetry"], self, _with_status_codes)
+        add_servicer(server, pb.DESCRIPTOR.services_by_name["Telemetry"], self, partial(with_status_codes, _CODES))
 
     async def search_traces(self, request: pb.SearchTracesRequest) -> pb.SearchTracesResponse:
         status = _parse_choice("status", request.status, STATUSES)
@@ -179,16 +179,6 @@ class TelemetryApi:
 
     async def list_dropped(self, request: pb.ListDroppedRequest) -> pb.ListDroppedResponse:
         return await self._dropped.collect()
-
-
-def _with_status_codes(method: Unary) -> Behavior:
-    async def call(request: Any, context: Any) -> object:
-        try:
-            return await method(request)
-        except (InvalidQuery, TraceNotFound, TraceUnavailable, QueryTimeout) as error:
-            return await context.abort(_CODES[type(error)], str(error))
-
-    return call
 
 
 def _lowest_severity_number(severity: int) -> int:

@@ -55,6 +55,5 @@ async def _query(name: str, channel: grpc.aio.Channel) -> pb.ListDroppedResponse
     call = channel.unary_unary(f"/{SERVICE}/{METHOD}", bytes, bytes)
     try:
         return pb.ListDroppedResponse.FromString(await call(b"", timeout=RESPONSE_S_MAX))
-    except grpc.aio.AioRpcError as error:
-        cause = "runs an older release" if error.code() is grpc.StatusCode.UNIMPLEMENTED else "is unreachable"
-        return pb.ListDroppedResponse(warnings=[f"{name} {cause}, so its counts are missing"])
+    except grpc.aio.AioRpcError:
+        return pb.ListDroppedResponse(warnings=[f"{name} is unreachable, so its counts are missing"])

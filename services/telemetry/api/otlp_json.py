@@ -17,14 +17,7 @@ from google.protobuf.message import Message
 
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.pacing import CooperativeYielder
-from services.telemetry.records.wire import (
-    FIXED32,
-    FIXED64,
-    LENGTH_DELIMITED,
-    VARINT,
-    InvalidPayload,
-    PayloadTooLarge,
-)
+from services.telemetry.records.wire import FIXED32, FIXED64, LENGTH_DELIMITED, VARINT, InvalidPayload, PayloadTooLarge
 from structures.json_values import decode_json_value
 from structures.varint import encode_varint
 

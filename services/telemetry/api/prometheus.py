@@ -15,6 +15,7 @@ import msgspec
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.permissions import READ
 from cluster.pipeline.rest import RestDispatcher
+from net.http import json_response
 from net.http.message import Request, Response
 from net.rpc.response_budget import ResponseBudget
 from runtime.runtime import Clock
@@ -192,7 +193,7 @@ class PrometheusApi:
         except QueryError as error:
             request.set_error(error.error_type, error.message)
             body = {"status": "error", "errorType": error.error_type, "error": error.message}
-            return Response(_STATUSES[error.error_type], msgspec.json.encode(body), _JSON)
+            return json_response(body, _STATUSES[error.error_type])
 
     async def _query(self, parameters: _Parameters) -> Response:
         time_ms = parameters.time_ms("time", math.floor(self._clock.wall_s() * 1000))
@@ -265,7 +266,7 @@ class PrometheusApi:
             body = {"status": "success", "data": pieces}
             if warnings:
                 body["warnings"] = warnings
-            return Response(200, msgspec.json.encode(body), _JSON)
+            return json_response(body)
 
     async def _handle_series(self, parameters: _Parameters) -> Response:
         if not parameters.all("match[]"):

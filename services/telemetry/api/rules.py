@@ -2,25 +2,23 @@
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
+from collections.abc import Mapping
+from functools import partial
 from urllib.parse import parse_qs
 
 import grpc
 import grpc.aio
-import msgspec
 
 from cluster.pb.orrery.telemetry.v1 import rules_pb2 as pb
 from cluster.pipeline.permissions import READ
 from cluster.pipeline.rest import RestDispatcher, plain_route
 from cluster.replica import CommandRefused, ReplicaError
-from net.http import Request, Response
-from net.rpc.servicers import Behavior, Unary, add_servicer
-from services.telemetry.features import TEMPLATES
+from net.http import Request, Response, json_response
+from net.rpc.servicers import add_servicer, with_status_codes
 from services.telemetry.promql import format_value
 from services.telemetry.rules.alertmanager_payloads import format_time
 from services.telemetry.rules.catalog import UPLOADED_PREFIX
-from services.telemetry.rules.files import AlertingRule, RecordingRule, RuleFileError, is_basic_file
+from services.telemetry.rules.files import AlertingRule, RecordingRule, RuleFileError
 from services.telemetry.rules.manager import BARRIER_TIMEOUT_S, RuleManager
 from services.telemetry.rules.state import (
     NOT_EVALUATED,
@@ -34,7 +32,6 @@ from services.telemetry.rules.state import (
 PARAMETERS_MAX = 128
 
 _FILE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
-_JSON = "application/json"
 
 
 class RuleFileNotFound(Exception):
@@ -44,16 +41,18 @@ class RuleFileNotFound(Exception):
         super().__init__(f"there is no uploaded rule file {name[:128]!r}")
 
 
-class UpgradeInProgress(Exception):
-    """A member of an older release could not load a rule file."""
+_CODES = {
+    RuleFileError: grpc.StatusCode.INVALID_ARGUMENT,
+    RuleFileNotFound: grpc.StatusCode.NOT_FOUND,
+    CommandRefused: grpc.StatusCode.RESOURCE_EXHAUSTED,
+    ReplicaError: grpc.StatusCode.UNAVAILABLE,
+}
 
 
 class RulesApi:
     """Serves rules and alerts from the local replica, and the service `orrery.telemetry.v1.Rules`."""
 
-    def __init__(self, manager: RuleManager, supports: Callable[[str], Awaitable[bool]]) -> None:
-        """Creates the API. `supports` returns whether the other members have a feature."""
-        self._supports = supports
+    def __init__(self, manager: RuleManager) -> None:
         self._manager = manager
         self._parsing = asyncio.Lock()
         """The lock that lets only one uploaded rule file be parsed at a time, to limit memory and CPU use."""
@@ -63,16 +62,13 @@ class RulesApi:
         rest.add("GET /api/v1/alerts", "alerts", plain_route(self._alerts), READ)
 
     def register(self, server: grpc.aio.Server) -> None:
-        add_servicer(server, pb.DESCRIPTOR.services_by_name["Rules"], self, _map_errors_to_grpc_status)
+        add_servicer(server, pb.DESCRIPTOR.services_by_name["Rules"], self, partial(with_status_codes, _CODES))
 
     async def put_rule_file(self, request: pb.RuleFile) -> pb.RuleFile:
         if not _FILE_NAME.fullmatch(request.name):
             raise RuleFileError("a file name has 1 to 128 letters, digits, dots, hyphens and underscores")
         async with self._parsing:
-            groups = await self._manager.catalog.parse(request.name, request.text)
-            # An older leader would ignore the whole file.
-            if not await self._supports(TEMPLATES) and not is_basic_file(request.text, groups):
-                raise UpgradeInProgress(f"{request.name} can be loaded once all telemetry members are upgraded")
+            await self._manager.catalog.parse(request.name, request.text)
         await self._manager.shard.propose(PutRuleFile(request.name, request.text))
         return request
 
@@ -200,26 +196,8 @@ def _alert_json(alert: Alert) -> dict[str, object]:
 
 def _success_response(data: object, warnings: list[str]) -> Response:
     body = {"status": "success", "data": data, **({"warnings": warnings} if warnings else {})}
-    return Response(200, msgspec.json.encode(body), _JSON)
+    return json_response(body)
 
 
 def _bad_request(message: str) -> Response:
-    return Response(400, msgspec.json.encode({"status": "error", "errorType": "bad_data", "error": message}), _JSON)
-
-
-def _map_errors_to_grpc_status(method: Unary) -> Behavior:
-    async def call(request: Any, context: Any) -> object:
-        try:
-            return await method(request)
-        except RuleFileError as error:
-            return await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
-        except RuleFileNotFound as error:
-            return await context.abort(grpc.StatusCode.NOT_FOUND, str(error))
-        except UpgradeInProgress as error:
-            return await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
-        except CommandRefused as error:
-            return await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, error.message)
-        except ReplicaError as error:
-            return await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
-
-    return call
+    return json_response({"status": "error", "errorType": "bad_data", "error": message}, 400)

@@ -3,11 +3,9 @@
 from datetime import UTC, datetime
 from urllib.parse import parse_qs
 
-import msgspec
-
 from cluster.pipeline.permissions import READ
 from cluster.pipeline.rest import RestDispatcher, plain_route
-from net.http import Request, Response
+from net.http import Request, Response, json_response
 from runtime import Clock
 from services.telemetry.promql.limits import LOOKBACK_MS
 from services.telemetry.scrape.config import ScrapeSection
@@ -64,7 +62,7 @@ class TargetsApi:
         body: dict[str, object] = {"status": "success", "data": {"activeTargets": active, "droppedTargets": []}}
         if warnings:
             body["warnings"] = warnings
-        return Response(200, msgspec.json.encode(body), "application/json")
+        return json_response(body)
 
 
 def _health(up: object) -> str:

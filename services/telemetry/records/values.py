@@ -18,15 +18,15 @@ def span_kind_name(kind: int) -> str:
     return KINDS[kind] if 0 <= kind < len(KINDS) else "unspecified"
 
 
-def to_json_value(value: AnyValue) -> object:
-    """Returns a value as JSON-compatible built-in types. Bytes become base64."""
+def to_json_value(value: AnyValue, missing: object = None) -> object:
+    """Returns a value as JSON-compatible built-in types. Bytes become base64, and an unset value becomes `missing`."""
     match value.WhichOneof("value"):
         case None:
-            return None
+            return missing
         case "array_value":
-            return [to_json_value(item) for item in value.array_value.values]
+            return [to_json_value(item, missing) for item in value.array_value.values]
         case "kvlist_value":
-            return {item.key: to_json_value(item.value) for item in value.kvlist_value.values}
+            return {item.key: to_json_value(item.value, missing) for item in value.kvlist_value.values}
         case "bytes_value":
             return base64.b64encode(value.bytes_value).decode()
         case name:

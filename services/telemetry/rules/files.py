@@ -4,7 +4,7 @@ import asyncio
 import hashlib
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 import msgspec
@@ -104,17 +104,6 @@ async def parse_rule_file(file: str, text: str, default_interval_ms: int) -> lis
     except LineError as error:
         raise RuleFileError(f"{file}:{error.line}: {error}") from None
     return list(groups.values())
-
-
-def is_basic_file(text: str, groups: Iterable[RuleGroup]) -> bool:
-    """Returns whether members without the feature TEMPLATES can load a valid file, which has the given groups."""
-    rules = [rule for group in groups for rule in group.rules if isinstance(rule, AlertingRule)]
-    for rule in rules:
-        templates = [*rule.labels.values(), *rule.annotations.values()]
-        if not all(template.is_basic for template in templates):
-            return False
-    fields = _require_mapping(read_document(text), "the file")
-    return "kind" not in fields
 
 
 def _find_groups(root: Node) -> Node | None:

@@ -98,11 +98,6 @@ def to_number(value: Value) -> float:
         raise ValueError(f"expected a number, but got {quote(str(value)[:64])}") from None
 
 
-def printf_verbs(layout: str) -> list[str]:
-    """Returns the verbs of a format, each of which takes one argument."""
-    return [directive["verb"] for directive in _VERB.finditer(layout) if directive[0] != "%%"]
-
-
 def printf(layout: Value, *arguments: Value) -> str:
     """Formats arguments as Go does, including its notes about those that are missing, extra or of the wrong type."""
     remaining = deque(arguments)

@@ -25,7 +25,6 @@ _TOKEN = re.compile(r"""\s*+("(?>[^"\\\n]|\\.)*+"|`[^`]*+`|(?<=\s)-\}\}|\}\}|:=|
 _COMMENT_END = re.compile(r"\*/(\s-)?\}\}")
 _INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
 _FLOAT = re.compile(r"[-+]?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][-+]?[0-9]++)?")
-_BASIC_NUMBER = re.compile(r"[-+]?[0-9]++(?:\.[0-9]++)?(?:e[-+]?[0-9]++)?")
 _PATH = re.compile(r"(\$\w*+|\))?((?>\.[^\W\d]\w*+)*+)")
 _VARIABLE = re.compile(r"\$\w*+")
 _CONSTANTS = {"true": True, "false": False, "nil": None}
@@ -95,8 +94,6 @@ class TemplateParser:
         self._keywords: list[str] = []
         """The keywords of the enclosing structures."""
         self.definitions: dict[str, list[Node]] = {}
-        self.has_extended_number = False
-        """Whether a number has a form that release 0.4 rejects, such as `.5`, `1.` or `1E5`."""
 
     def parse(self) -> list[Node]:
         nodes, end = self._parse_list()
@@ -233,8 +230,6 @@ class TemplateParser:
                 raise ValueError('a template action has no closing ")"')
             text = tokens.popleft()
         if (literal := _parse_literal(text)) is not None:
-            if isinstance(literal.value, float) and not _BASIC_NUMBER.fullmatch(text):
-                self.has_extended_number = True
             return literal
         if text in self._functions:
             return Call(text, ())

@@ -20,7 +20,7 @@ from runtime.pacing import CooperativeYielder
 from services.telemetry.histogram import Histogram
 from services.telemetry.promql import Sample
 from services.telemetry.promql.literals import quote
-from services.telemetry.rules.formatting import TEXT_CHARACTERS_MAX, Struct, Value, check_length, printf_verbs, to_text
+from services.telemetry.rules.formatting import TEXT_CHARACTERS_MAX, Struct, Value, check_length, to_text
 from services.telemetry.rules.template_costs import STEP_US, call_steps, size_steps
 from services.telemetry.rules.template_functions import FUNCTIONS
 from services.telemetry.rules.template_syntax import (
@@ -32,7 +32,6 @@ from services.telemetry.rules.template_syntax import (
     Jump,
     Node,
     Operand,
-    Path,
     Pipeline,
     TemplateParser,
 )
@@ -46,8 +45,6 @@ DEPTH_MAX = 32
 
 _STATE_FUNCTIONS = ("and", "or", "query", "now", "externalURL", "pathPrefix")
 _NAMES = frozenset((*FUNCTIONS, *_STATE_FUNCTIONS))
-_BASIC_FUNCTIONS = {"index": 2, "toLower": 1, "toUpper": 1} | {name: 1 for name in FUNCTIONS if "humanize" in name}
-"""The functions of release 0.4 other than `printf`, with their numbers of arguments."""
 
 
 class TemplatesTooExpensive(Exception):
@@ -94,14 +91,6 @@ class Template:
         parser = TemplateParser(source, _NAMES)
         self._nodes = parser.parse()
         self._definitions = parser.definitions
-        self._has_extended_number = parser.has_extended_number
-
-    @property
-    def is_basic(self) -> bool:
-        """Whether members without the feature TEMPLATES can parse the template."""
-        if self._definitions or self._has_extended_number:
-            return False
-        return all(map(_is_basic, self._nodes))
 
     async def expand(self, sample: Sample, environment: Environment) -> str:
         """Returns the text for one element of a rule's result. Raises TemplatesTooExpensive."""
@@ -256,23 +245,3 @@ def _elements(value: Value) -> Iterable[tuple[Value, Value]]:
     if type(value) is int:
         return enumerate(range(value))
     raise ValueError(f"range cannot iterate over {quote(to_text(value)[:64])}")
-
-
-def _is_basic(node: Node | Operand) -> bool:
-    """Returns whether members without the feature TEMPLATES can parse a node."""
-    match node:
-        case Constant(value):
-            return value is not None and not isinstance(value, bool)
-        case Pipeline(value, ()) | Path(Pipeline(value), ()):
-            return _is_basic(value)
-        case Path("$value", ()) | Path(".", ("Value",)):
-            return True
-        case Path("$labels", () | (_,)) | Path(".", ("Labels",) | ("Labels", _)):  # All labels, or one.
-            return True
-        case Call("printf", (Constant(str() as layout), *arguments)):
-            verbs = printf_verbs(layout)
-            has_basic_verbs = len(verbs) == len(arguments) and set(verbs) <= set("sqvfeg")
-            return has_basic_verbs and all(map(_is_basic, arguments))
-        case Call(name, operands):
-            return _BASIC_FUNCTIONS.get(name) == len(operands) and all(map(_is_basic, operands))
-    return False

@@ -17,7 +17,7 @@ import msgspec
 
 from net.bearer import default_headers
 from net.http.address import join_address
-from net.http.fetch import FetchFailed, FetchLimits, FetchResponse, fetch, prepare_request
+from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from net.http.url import parse_url
 from runtime import Net
 from runtime.decode_errors import DECODE_ERRORS
@@ -113,15 +113,9 @@ async def _fetch_target_groups(
     """Returns the target groups within the first RESPONSE_BYTES_MAX bytes of a response, and whether that is all."""
     headers = default_headers(net)
     limits = FetchLimits(body_bytes_max=RESPONSE_BYTES_MAX)
-
-    async def get(labels: Sequence[str]) -> FetchResponse:
-        query = urlencode({"port": port, "label": labels}, doseq=True)
-        request = prepare_request(parse_url(f"{url}?{query}"), headers=headers)
-        return await fetch(net, request, within_s=TIMEOUT_S, limits=limits, tls=tls)
-
-    response = await get(_LABELS)
-    if response.status == 400:  # A registry of release 0.4 rejects the parameter `label`.
-        response = await get(())
+    query = urlencode({"port": port, "label": _LABELS}, doseq=True)
+    request = prepare_request(parse_url(f"{url}?{query}"), headers=headers)
+    response = await fetch(net, request, within_s=TIMEOUT_S, limits=limits, tls=tls)
     if response.status != 200:
         raise FetchFailed(f"HTTP status {response.status}")
     body = response.body

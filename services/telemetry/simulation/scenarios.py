@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from lab.sim.histories import HistoryCollection
-from lab.sim.scenario_config import InvariantViolation, ScenarioConfig, liveness_deadline, poll_until
+from lab.sim.scenario_config import ScenarioConfig, liveness_deadline, poll_until
 from runtime.sim import SimLimits, World
 from services.telemetry.simulation import faults, retention
 from services.telemetry.simulation.client import KINDS
@@ -67,8 +67,7 @@ async def _verify_stored_data(cluster: TelemetryCluster, workload: TelemetryWork
         await world.host("auditor").boot(workload.audit)
     async with liveness_deadline(world, RECOVERY_S_MAX, "the replicas do not apply the same entries"):
         await poll_until(cluster.compare_replicas)
-    if cluster.broken:
-        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    cluster.verify_invariants()
 
 
 def _make_scenario(

@@ -10,6 +10,7 @@ from typing import NamedTuple
 import numpy as np
 
 from cluster.replica import Command, CommandRefused, Steps
+from cluster.replica.record_format import encode_record
 from services.telemetry.histogram import Histogram, to_references
 from services.telemetry.series import NAME_LABEL, Exemplar, Labels
 from services.telemetry.tsdb import state as records
@@ -26,7 +27,6 @@ from services.telemetry.tsdb.state import (
     TargetStatus,
     TsdbState,
     compress_series_ids,
-    encode_record,
     owner_key,
     record_key,
 )

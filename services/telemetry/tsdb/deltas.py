@@ -7,16 +7,9 @@ remembers the IDs of its recent deltas.
 import msgspec
 import numpy as np
 
+from cluster.replica.record_format import decode_record, encode_record
 from services.telemetry.histogram import Histogram, add, limit_buckets
-from services.telemetry.tsdb.state import (
-    HISTOGRAM_TOTAL,
-    RECENT_DELTAS,
-    TOTAL,
-    TsdbState,
-    decode_record,
-    encode_record,
-    record_key,
-)
+from services.telemetry.tsdb.state import HISTOGRAM_TOTAL, RECENT_DELTAS, TOTAL, TsdbState, record_key
 
 RECENT_MS = 300_000
 """The time for which a delta's ID is kept, measured from the newest delta of its series."""

@@ -11,6 +11,7 @@ from itertools import takewhile
 
 from cluster.replica import CommandRefused, ReplicaError
 from cluster.replica.batching import first_batch
+from cluster.replica.record_format import encode_record
 from cluster.replica.state import StateReplica
 from runtime import Clock
 from runtime.failpoints import failpoint, register
@@ -28,7 +29,6 @@ from services.telemetry.tsdb.state import (
     SeriesKey,
     TsdbState,
     compress_series_ids,
-    encode_record,
     record_key,
 )
 

@@ -28,12 +28,7 @@ from opentelemetry.proto.metrics.v1 import metrics_pb2 as pb
 
 from services.telemetry.histogram import Histogram, add, limit_buckets
 from services.telemetry.records.truncation import truncate_text
-from services.telemetry.records.wire import (
-    LENGTH_DELIMITED,
-    PayloadTooLarge,
-    is_invalid_utf8,
-    iter_fields,
-)
+from services.telemetry.records.wire import LENGTH_DELIMITED, PayloadTooLarge, is_invalid_utf8, iter_fields
 from services.telemetry.series import Exemplar, Labels
 from services.telemetry.tsdb.deltas import RECENT_DELTAS_MAX
 from services.telemetry.tsdb.labels import LABEL_BYTES_MAX
@@ -73,10 +68,9 @@ _SIMULTANEOUS_DELTAS_MAX = RECENT_DELTAS_MAX // 2
 class OtlpConverter:
     """Converts one OTLP metrics export request to Prometheus series and samples."""
 
-    def __init__(self, translator: PointTranslator, valid_times_ms: range, *, has_delta_ids: bool) -> None:
+    def __init__(self, translator: PointTranslator, valid_times_ms: range) -> None:
         self._valid_times_ms = valid_times_ms
         self._translator = translator
-        self._has_delta_ids = has_delta_ids
         self.groups: dict[tuple[tuple[Labels, ...], int], StreamPoints] = {}
         """The converted points by their series and stream ID."""
         self.dropped = WriteResult()
@@ -115,7 +109,7 @@ class OtlpConverter:
         ids = np.array(self._increment_ids, np.int64)
         if not ids.any():
             return batch
-        return batch._replace(is_increment=ids != 0, increment_ids=ids if self._has_delta_ids else None)
+        return batch._replace(is_increment=ids != 0, increment_ids=ids)
 
     def _convert_request(self, payload: bytes) -> Iterator[int]:
         """Converts the metrics of an OTLP request incrementally, yielding the amount of work done in each step."""
@@ -283,8 +277,7 @@ class OtlpConverter:
         is_float = histogram is None
         earlier = self._increments.setdefault((labels, time_ms, is_float), [])
         ids = self._increment_ids
-        deltas_max = _SIMULTANEOUS_DELTAS_MAX if self._has_delta_ids else 1
-        if len(earlier) >= deltas_max:
+        if len(earlier) >= _SIMULTANEOUS_DELTAS_MAX:
             last = earlier[-1]
             self._values[last] += value
             if histogram is not None:

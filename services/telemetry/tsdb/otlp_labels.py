@@ -5,7 +5,6 @@ translated name become one label, with the values joined by `;`. If a series wou
 truncated, and end with a marker and a hash of the whole value.
 """
 
-import base64
 from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 
@@ -14,6 +13,7 @@ from opentelemetry.proto.common.v1.common_pb2 import AnyValue, KeyValue
 
 from services.telemetry.promql import format_value
 from services.telemetry.records.truncation import MARKER, truncate_text
+from services.telemetry.records.values import to_json_value
 from services.telemetry.series import Labels
 from services.telemetry.tsdb.labels import LABEL_BYTES_MAX
 from services.telemetry.tsdb.otlp_names import translate_label_name
@@ -101,21 +101,7 @@ def _read_attribute(attribute: KeyValue, bytes_max: int) -> Attribute:
 def _attribute_text(value: AnyValue, bytes_max: int) -> str:
     if value.ByteSize() > bytes_max:
         return MARKER.decode() + _hash_text(value.SerializeToString())
-    plain = _any_value_to_python(value)
+    plain = to_json_value(value, missing="")
     if isinstance(plain, float):
         return format_value(plain)
     return plain if isinstance(plain, str) else msgspec.json.encode(plain).decode()
-
-
-def _any_value_to_python(value: AnyValue) -> object:
-    match value.WhichOneof("value"):
-        case None:
-            return ""
-        case "array_value":
-            return [_any_value_to_python(item) for item in value.array_value.values]
-        case "kvlist_value":
-            return {entry.key: _any_value_to_python(entry.value) for entry in value.kvlist_value.values}
-        case "bytes_value":
-            return base64.b64encode(value.bytes_value).decode()
-        case field:
-            return getattr(value, field)

@@ -97,16 +97,11 @@ class StreamAssigner:
         self._reader = reader
         self._writer = writer
 
-    async def assign(self, groups: Sequence[StreamPoints], labels: list[Labels], *, stores_owners: bool) -> None:
-        """Adds STREAM_LABEL to the `labels` of streams whose series has another owner. Raises ReplicaError.
-
-        Without `stores_owners`, new owners apply only to this request.
-        """
+    async def assign(self, groups: Sequence[StreamPoints], labels: list[Labels]) -> None:
+        """Adds STREAM_LABEL to the `labels` of streams whose series has another owner. Raises ReplicaError."""
         pacer = CooperativeYielder()
         for _ in range(ATTEMPTS_MAX):
             claims = await self._plan(groups, pacer)
-            if not stores_owners:
-                break
             is_granted = await self._propose(claims)
             if is_granted:
                 break

@@ -11,8 +11,8 @@ import msgspec
 import zstandard
 
 from cluster.replica.batching import split_batches
+from cluster.replica.record_format import decode_record, encode_record
 from cluster.replica.record_state import RecordState
-from services.telemetry.tsdb.codec import VERSION, strip_version
 
 ItemT = TypeVar("ItemT")
 
@@ -38,7 +38,6 @@ class _Record(msgspec.Struct, array_like=True):
 
 _compress = zstandard.ZstdCompressor(level=1).compress
 _decompress = zstandard.ZstdDecompressor().decompress
-_decode_record = msgspec.msgpack.Decoder(_Record).decode
 _split_items = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
@@ -50,7 +49,7 @@ class RecordQueue(Generic[ItemT]):
         self._prefix = prefix
         self._decode_item = msgspec.msgpack.Decoder(item_type).decode
         stored = state.get(prefix)
-        self.totals = msgspec.msgpack.decode(strip_version(stored), type=QueueTotals) if stored else QueueTotals()
+        self.totals = decode_record(stored, QueueTotals) if stored else QueueTotals()
         self._cached_number = -1
         self._cached_items: list[msgspec.Raw] = []
         """The encoded items of the record `_cached_number`, which may have been dropped since it was read."""
@@ -62,7 +61,7 @@ class RecordQueue(Generic[ItemT]):
         encoded = [msgspec.Raw(msgspec.msgpack.encode(item)) for item in items]
         for part in split_batches(encoded, items_max=1 << POSITION_BITS, bytes_max=RECORD_BYTES_MAX, size=len):
             record = _Record(received_ms, _compress(msgspec.msgpack.encode(part)))
-            value = VERSION + msgspec.msgpack.encode(record)
+            value = encode_record(record)
             self._state.put(self._key(totals.next), value)
             first_number = totals.next << POSITION_BITS
             numbers += range(first_number, first_number + len(part))
@@ -120,7 +119,7 @@ class RecordQueue(Generic[ItemT]):
         if not self.totals.first <= record_number < self.totals.next:
             return None
         value = self._state.get(self._key(record_number))
-        return None if value is None else _decode_record(strip_version(value))
+        return None if value is None else decode_record(value, _Record)
 
     def _size_bytes(self, record_number: int) -> int:
         return len(self._state.get(self._key(record_number)) or b"") + _RECORD_OVERHEAD_BYTES
@@ -129,4 +128,4 @@ class RecordQueue(Generic[ItemT]):
         return self._prefix + record_number.to_bytes(8, "big")
 
     def _save_totals(self) -> None:
-        self._state.put(self._prefix, VERSION + msgspec.msgpack.encode(self.totals))
+        self._state.put(self._prefix, encode_record(self.totals))

@@ -8,6 +8,7 @@ import numpy as np
 
 from cluster.replica import Query, Steps
 from cluster.replica.command_machine import CommandStateMachine
+from cluster.replica.record_format import decode_record
 from services.telemetry.histogram import Histogram
 from services.telemetry.series import Matcher, SeriesBlock
 from services.telemetry.tsdb.codec import decode_page
@@ -20,7 +21,6 @@ from services.telemetry.tsdb.state import (
     PageDirectory,
     SeriesKey,
     TsdbState,
-    decode_record,
     record_key,
 )
 

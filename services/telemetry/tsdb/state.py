@@ -24,22 +24,22 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import islice
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias
 
 import msgspec
 import numpy as np
 
+from cluster.replica.record_format import decode_record, encode_record
 from cluster.replica.record_state import RecordEngine, RecordState
 from services.telemetry.histogram import Histogram
 from services.telemetry.series import Exemplar, Labels
-from services.telemetry.tsdb.codec import VERSION, delta_encode, pack_columns, strip_version, unpack_columns
+from services.telemetry.tsdb.codec import delta_encode, pack_columns, unpack_columns
 from services.telemetry.tsdb.head import Head, OverlapDetector
 from services.telemetry.tsdb.index import LabelIndex
 from services.telemetry.tsdb.labels import make_labels
 from services.telemetry.tsdb.queues import RecordQueue
 from services.telemetry.tsdb.runs import Column, Run
 
-T = TypeVar("T")
 SeriesKey: TypeAlias = tuple[str, int]
 """A metric name and a series ID. Pages are in this order, so that the series of a metric are adjacent."""
 FamilyMetadata: TypeAlias = tuple[str, str, str]
@@ -149,16 +149,6 @@ def owner_key(labels: Labels) -> bytes:
 def record_key(prefix: bytes, *numbers: int) -> bytes:
     """Returns an engine key: `prefix` followed by `numbers` as big-endian 64-bit integers."""
     return prefix + b"".join([number.to_bytes(8, "big") for number in numbers])
-
-
-def encode_record(value: object) -> bytes:
-    """Encodes a value as MessagePack, prefixed with the storage format version."""
-    return VERSION + msgspec.msgpack.encode(value)
-
-
-def decode_record(data: bytes, kind: type[T]) -> T:
-    """Decodes a versioned MessagePack record as the type `kind`."""
-    return msgspec.msgpack.decode(strip_version(data), type=kind)
 
 
 def compress_series_ids(ids: Iterable[int]) -> bytes:

@@ -16,7 +16,6 @@ from runtime import Clock
 from runtime.tasks import TaskScope
 from services.telemetry.api.prometheus import MetricMetadata
 from services.telemetry.drops import DropCounters
-from services.telemetry.features import HISTOGRAMS, STREAMS
 from services.telemetry.histogram import Histogram, limit_buckets
 from services.telemetry.series import Exemplar, Labels, Matcher, SeriesBlock
 from services.telemetry.tsdb.config import TsdbSection
@@ -30,7 +29,7 @@ from services.telemetry.tsdb.reader import SeriesReader
 from services.telemetry.tsdb.runs import TIME_MS_MAX
 from services.telemetry.tsdb.state import TsdbState
 from services.telemetry.tsdb.successors import continue_previous_series
-from services.telemetry.tsdb.writer import UPGRADE_IN_PROGRESS, SampleBatch, SampleWriter, WriteResult
+from services.telemetry.tsdb.writer import SampleBatch, SampleWriter, WriteResult
 
 SERIES_PER_STEP = 4096
 """The number of series whose labels a query lists before it yields to the event loop."""
@@ -59,14 +58,11 @@ class TimeSeriesStore:
         registry: CollectorRegistry,
         drops: DropCounters,
         update_clock: Callable[[], Awaitable[None]] | None = None,
-        supports: Callable[[str], Awaitable[bool]] | None = None,
     ) -> None:
         """Creates the store. `reject_reason` returns why the disks accept no writes, or "". `update_clock` runs before
-        each write, because a client does not retry the samples that an outdated `clock` rejects. `supports` returns
-        whether the other members, if any, have a feature.
+        each write, because a client does not retry the samples that an outdated `clock` rejects.
         """
         self._clock = clock
-        self._supports = supports
         self.drops = drops
         self._update_clock = update_clock
         self.shard = shard
@@ -110,22 +106,15 @@ class TimeSeriesStore:
             await self._update_clock()
         overlaps = self.state.overlaps
         earlier_overlap_count = self.state.overlaps.count
-        is_upgraded = True
-        if batch.histograms or batch.exemplars:
-            is_upgraded = await self._is_supported(HISTOGRAMS)
-        # A delta without an ID would be taken for a total. The checks of the two features can disagree briefly.
-        has_delta_ids = batch.is_increment is None or batch.increment_ids is not None
-        result = await self._writer.write(batch, stores_histograms=is_upgraded and has_delta_ids)
+        result = await self._writer.write(batch)
         was_state_replaced = self.state.overlaps is not overlaps
         if was_state_replaced or overlaps.count != earlier_overlap_count:
             result.conflicts = await count_conflicts(self.state, self._reader, batch, self._writer.oldest_ms())
             self.count_dropped("samples", WriteResult.of("conflicting_value", _CONFLICT, result.conflicts))
         self.counters.accepted_samples += len(batch.labels) - result.rejected.total()
         self.count_dropped("samples", result)
-        if batch.exemplars and is_upgraded:
+        if batch.exemplars:
             self.count_dropped("exemplars", await self._exemplars.write(batch.exemplars))
-        elif batch.exemplars:
-            self.count_dropped("exemplars", WriteResult.of(*UPGRADE_IN_PROGRESS, len(batch.exemplars)))
         if self.state.head.size >= self._config.head_samples_max:
             self.maintenance.wakeup.set()
         return result
@@ -136,9 +125,6 @@ class TimeSeriesStore:
             self.drops.add(kind, result.rejected, result.messages)
             if kind == "samples":
                 self.counters.rejected_samples.update(result.rejected)
-
-    async def _is_supported(self, feature: str) -> bool:
-        return self._supports is None or await self._supports(feature)
 
     async def append(self, samples: Iterable[tuple[Labels, int, float | Histogram]]) -> WriteResult:
         """Durably stores (labels, time in milliseconds, value) samples, skipping invalid ones. Raises ReplicaError."""
@@ -157,16 +143,15 @@ class TimeSeriesStore:
 
         Each rejected sample of a histogram counts as a data point. Raises DecodeError, InvalidPayload, ReplicaError.
         """
-        is_upgraded = await self._is_supported(STREAMS)
         if self._update_clock is not None:
             await self._update_clock()
         valid_times_ms = range(self._writer.oldest_ms(), self._writer.newest_ms() + 1)
-        converter = OtlpConverter(self._translator, valid_times_ms, has_delta_ids=is_upgraded)
+        converter = OtlpConverter(self._translator, valid_times_ms)
         batch = await converter.convert(payload)
         dropped = converter.dropped
         groups = [*converter.groups.values()]
         self._writer.check_writable()
-        await self._streams.assign(groups, converter.labels, stores_owners=is_upgraded)
+        await self._streams.assign(groups, converter.labels)
         markers = []
         renamed = [group for group in groups if group.has_renamed_labels]
         if renamed:

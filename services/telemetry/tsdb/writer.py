@@ -35,7 +35,6 @@ DESCRIPTION_CHARACTERS_MAX = 1024
 WRITE_DESCRIPTIONS_MAX = 1000
 """The maximum new metric metadata entries stored per write. Senders resend the rest in later writes."""
 ATTEMPTS_MAX = 4
-UPGRADE_IN_PROGRESS = "upgrade_in_progress", "native histograms and exemplars are stored once all members are upgraded"
 _SAMPLE_BYTES = 16
 PART_INCREMENTS_MAX = 2048
 _INCREMENT_BYTES = 256
@@ -153,7 +152,7 @@ class SampleWriter:
             planned[name] += 1
         return True
 
-    async def write(self, batch: SampleBatch, *, stores_histograms: bool = True) -> WriteResult:
+    async def write(self, batch: SampleBatch) -> WriteResult:
         """Returns once the valid samples are durable. Raises ReplicaError, after which the write can be repeated."""
         self.check_writable()
         state = self._machine.state
@@ -161,7 +160,7 @@ class SampleWriter:
         descriptions = [*_new_family_metadata(state, batch.descriptions)][:WRITE_DESCRIPTIONS_MAX]
         start = 0
         while start < len(batch.labels) or descriptions:
-            chunk, size, start = self._validate_next_chunk(batch, start, descriptions, result, stores_histograms)
+            chunk, size, start = self._validate_next_chunk(batch, start, descriptions, result)
             if chunk.batch.labels or descriptions:
                 await self.batcher.submit(chunk, size)
             else:
@@ -175,7 +174,6 @@ class SampleWriter:
         start: int,
         descriptions: list[tuple[str, FamilyMetadata]],
         result: WriteResult,
-        stores_histograms: bool,
     ) -> tuple[_WriteChunk, int, int]:
         """Validates samples from index `start`. Returns a chunk of the valid ones, its size and the next index."""
         samples_max = PART_SAMPLES_MAX if batch.increment_ids is None else PART_INCREMENTS_MAX
@@ -194,10 +192,6 @@ class SampleWriter:
         result.reject("too_old", f"a sample is older than {age_s} s (tsdb.sample_age_s_max)", int(too_old.sum()))
         result.reject("too_new", f"a sample is over {AHEAD_MS_MAX // 1000} s in the future", int(too_new.sum()))
         is_valid &= ~(too_old | too_new)
-        if batch.histograms and not stores_histograms:
-            unsupported = is_valid & [position in batch.histograms for position in range(start, span.stop)]
-            result.reject(*UPGRADE_IN_PROGRESS, int(unsupported.sum()))
-            is_valid &= ~unsupported
         histograms = {}
         if batch.histograms:
             valid_positions = np.flatnonzero(is_valid) + start

@@ -80,7 +80,7 @@ def write(clients: Clients, content: Content) -> Verify:
 
 
 def write_mail(clients: Clients, content: Content) -> Verify:
-    recipients = [f"{content.name(64)}@{content.name(63)}.example.com" for _ in range(1000)]
+    recipients = [f"{content.name(64)}@{content.name(63)}.example.com" for _ in range(900)]  # 128,000 characters
     head = f"Subject: {content.text(100 * KIB)}\r\n\r\n"
     mail = f"{head}{content.text(25 * MIB - len(head) - 2)}\r\n".encode()
 

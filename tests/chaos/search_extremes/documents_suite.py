@@ -22,7 +22,8 @@ def with_analyzer(tokenizer="whitespace", filters=(), char_filters=(), field_typ
         tokenizer = "t"
     analyzer = {"tokenizer": tokenizer, "filter": [*analysis["filter"]], "char_filter": [*analysis["char_filter"]]}
     analysis["analyzer"] = {"custom": analyzer}
-    return {"settings": {"analysis": analysis}} | with_field({"type": field_type, "analyzer": "custom"})
+    settings = {"analysis": analysis, "max_ngram_diff": 255, "max_shingle_diff": 16}
+    return {"settings": settings} | with_field({"type": field_type, "analyzer": "custom"})
 
 
 def with_pattern(pattern, replacement=""):

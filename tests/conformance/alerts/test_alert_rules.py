@@ -48,7 +48,7 @@ class Prometheus:
 
     def is_ready(self) -> bool:
         try:
-            return urllib3.request("GET", f"http://{self._address}/-/ready", retries=False).status == 200
+            return urllib3.request("GET", f"http://{self._address}/-/ready", retries=False, timeout=60).status == 200
         except urllib3.exceptions.HTTPError:
             return False
 
@@ -128,6 +128,7 @@ def start_optional_services(cluster: OrreryCluster) -> None:
     cluster.command("up", "--detach", "--services", ALL_SERVICES)
 
 
+@pytest.mark.rotating
 def test_default_cluster_alerts_only_for_a_service_that_is_down(tmp_path: Path) -> None:
     with watched_cluster(tmp_path) as (cluster, prometheus):
         prometheus.assert_no_alerts()
@@ -145,7 +146,11 @@ def test_default_cluster_alerts_only_for_a_service_that_is_down(tmp_path: Path) 
 
 @pytest.mark.parametrize(
     "options",
-    [(), ("--profile", "small"), ("--profile", "small", "--secure", "--users")],
+    [
+        pytest.param((), marks=pytest.mark.rotating),
+        ("--profile", "small"),
+        pytest.param(("--profile", "small", "--secure", "--users"), marks=pytest.mark.rotating),
+    ],
     ids=["standard", "small", "secure"],
 )
 def test_healthy_cluster_has_no_alert(tmp_path: Path, options: tuple[str, ...]) -> None:

@@ -59,7 +59,6 @@ def objects(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Variables]:
 def test_s3(objects: Variables) -> None:
     names = {each.name for each in OPERATIONS} - NOT_IN_MODEL
     names -= {"GetBucketReplication"}  # It never succeeds, because replication cannot be configured.
-    names = {name.replace("DeleteBucketLifecycleConfiguration", "DeleteBucketLifecycle") for name in names}
     check_session("tests.conformance.aws_models.s3_session", objects, names, S3_EXCEPTIONS)
 
 

@@ -1,11 +1,12 @@
 """`orrery backup` and `orrery restore` with real processes."""
 
 import json
-import random
 import re
+import socket
 import time
 import urllib.request
 from contextlib import closing, contextmanager
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -85,32 +86,28 @@ def test_encrypted_backup_is_repaired_and_restores_data_and_secrets(source, tmp_
     assert (tmp_path / "secrets/gateway.api_keys").read_bytes() == keys
 
 
-def test_backup_excludes_repository_stored_in_same_cluster(source, tmp_path):
+@pytest.mark.rotating
+def test_a_destination_inside_the_cluster_is_rejected(source, tmp_path):
     env = environment(source)
-    bucket = "own"
     aws = {name: value for name, value in env.items() if name.startswith("AWS_")}
-    data = random.Random(1).randbytes(100_000)
-    s3(env, "PUT", bucket, headers={"x-amz-bucket-object-lock-enabled": "true"})
-    s3(env, "PUT", bucket, "backups/notes", body=data)
-    location = f"s3://{bucket}/backups"
-    for options in (("--services", "objects"), ("--services", "kv"), ("--services", "objects")):
-        assert (
-            "lost together with the cluster" in orrery("backup", location, "--data-dir", source, *options, **aws).stderr
-        )
-    first, _, last = (row["size_bytes"] for row in orrery_json("backup", "list", location, **aws))
-    assert last - first < len(data) / 2
-    with restored_cluster(location, tmp_path / "new", "--services", "objects", **aws) as new:
-        assert re.findall(b"<Key>(.*?)</Key>", s3(new, "GET", bucket)) == [b"backups/notes"]
-        assert s3(new, "GET", bucket, "backups/notes") == data
+    s3(env, "PUT", "own")
+    (tmp_path / "link").symlink_to(source)
+    for location in ("s3://own/backups", source / "backups", tmp_path / "link/data/backups"):
+        failed = orrery("backup", location, "--data-dir", source, "--services", "kv", code=2, **aws)
+        assert "lost together with the cluster" in failed.stderr
+    assert re.findall(b"<Key>(.*?)</Key>", s3(env, "GET", "own")) == [b"backups/orrery-copies/running"]  # The lock.
 
 
-def test_same_bucket_name_in_another_cluster_gives_no_warning(source, tmp_path):
+@pytest.mark.rotating
+def test_same_bucket_name_in_another_cluster_is_accepted(source, tmp_path):
     with closing(OrreryCluster(tmp_path / "store", services="objects", options=SMALL)):
         env = environment(tmp_path / "store")
         for each in (env, environment(source)):
             s3(each, "PUT", "twin")
         s3(environment(source), "PUT", "twin", "orrery-copies/running", body=b"another repository")
         assert not orrery("backup", "s3://twin", "--services", "kv", "--data-dir", source, **env).stderr
+        with restored_cluster("s3://twin", tmp_path / "new", **env) as new:
+            assert "ETCDCTL_ENDPOINTS" in new
 
 
 def consul(env, method, path, body=b""):
@@ -120,6 +117,7 @@ def consul(env, method, path, body=b""):
         return json.load(response)
 
 
+@pytest.mark.rotating
 def test_restore_keeps_consul_keys_sessions_and_locks(source, tmp_path):
     old = environment(source)
     holder = consul(old, "PUT", "session/create", b'{"TTL": "10m", "LockDelay": "0s"}')["ID"]
@@ -152,6 +150,20 @@ def test_a_backup_through_the_registry_fails_without_the_api_keys(source, tmp_pa
     assert "gateway.api_keys" in next(tmp_path.glob("repository/orrery-copies/*.json")).read_text()
 
 
+def test_a_backup_through_the_registry_restores_a_cache_with_a_password(tmp_path):
+    folder = tmp_path / "cluster"
+    key = {"ORRERY_MEMBERSHIP__KEYS_FILE": str(folder / "secrets/membership.keys")}
+    with closing(OrreryCluster(folder, services="cache,registry", options=(*SMALL, "--set=cache.password=sesame"))):
+        registry = environment(folder)["CONSUL_HTTP_ADDR"].removeprefix("http://")
+        orrery("backup", tmp_path / "repository", "--registry", registry, "--services", "cache", **key)
+    with restored_cluster(tmp_path / "repository", tmp_path / "new") as env:
+        url = urlsplit(env["REDIS_URL"])
+        with socket.create_connection((url.hostname, url.port), 30) as client, client.makefile("rb") as replies:
+            client.sendall(f"DBSIZE\r\nAUTH {url.password}\r\n".encode())
+            assert [replies.readline().split()[0] for _ in range(2)] == [b"-NOAUTH", b"+OK"]
+
+
+@pytest.mark.rotating
 def test_last_backup_metric_survives_restart(tmp_path):
     folder = tmp_path / "cluster"
     repository = tmp_path / "repository"

@@ -22,7 +22,7 @@ from tests.conformance.clients import BUILD_DIR, BUILD_S_MAX, ROOT, build_or_ski
 from tests.conformance.clusters import OrreryCluster, refuses_connections, wait_for
 
 HERE = Path(__file__).parent
-CLIENTS = ("redis-py", "ioredis", "go-redis")
+ROTATING_CLIENTS = ("ioredis", "go-redis")
 TAKEOVER_S_MAX = 30
 DELEGATION_S_MAX = 60
 """Time limit for shard delegation. Shards that a Sentinel client used stay on the primary for 30 seconds."""
@@ -59,10 +59,15 @@ def served_shard_count(row: dict[str, Any]) -> float:
 @pytest.mark.parametrize(
     ("client", "role", "modes"),
     [
-        *((client, "follower", ["cluster"]) for client in CLIENTS),
-        *((client, "leader", ["sentinel", "cluster"]) for client in CLIENTS),
+        ("redis-py", "follower", ["cluster"]),
+        ("redis-py", "leader", ["sentinel", "cluster"]),
+        *(pytest.param(client, "follower", ["cluster"], marks=pytest.mark.rotating) for client in ROTATING_CLIENTS),
+        *(
+            pytest.param(client, "leader", ["sentinel", "cluster"], marks=pytest.mark.rotating)
+            for client in ROTATING_CLIENTS
+        ),
         # In cluster mode, node-redis 5 does not replace a dead master until another one sends MOVED, as with Redis.
-        ("node-redis", "leader", ["sentinel"]),
+        pytest.param("node-redis", "leader", ["sentinel"], marks=pytest.mark.rotating),
     ],
 )
 def test_master_kill_loses_no_acknowledged_write(

@@ -152,3 +152,13 @@ def test_field_expiration_survives_kill_of_all_nodes(cluster, cache):
     with again.socket:
         assert again("HPEXPIRETIME", "h", "FIELDS", 2, "late", "early") == [FAR_MS, -2]
         wait_for("active expiry", lambda: again("DBSIZE") == 1, 60)
+
+
+@pytest.mark.parametrize(("limit", "code"), [("2kb", 1), ("100mb", 0)])
+def test_import_fails_if_the_cache_evicts_keys(cache, limit, code):
+    assert cache("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-lru") == b"OK"
+    try:
+        done = run_import(cache, FILE)
+    finally:
+        cache("CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
+    assert (done.returncode, "exceeds its maxmemory" in done.stderr) == (code, bool(code)), done.stderr

@@ -6,8 +6,8 @@ import hiredis
 import pytest
 
 from services.cache.node import Node
+from services.cache.protocol.reply import CommandError
 from services.cache.protocol.writer import encode_error, encode_reply
-from services.cache.reply import CommandError
 from tests.conformance.cache.servers import BINARIES, contents, server
 from tests.unit.services.cache.client import Client, ManualClock, SeededRandomness, databases_of
 from tests.unit.services.cache.sample_data import FAR_MS, fill

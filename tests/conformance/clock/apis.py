@@ -3,7 +3,6 @@
 import base64
 import json
 import socket
-import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
@@ -14,7 +13,6 @@ import botocore.session
 import hiredis
 import urllib3
 
-from runtime.clock_offset import DELIVERY_WAIT_S_MAX
 from tests.conformance.clock.application import Application
 
 TIMEOUT_S = 60
@@ -78,10 +76,9 @@ class Apis:
     def advance(self, seconds: float) -> None:
         """Advances the clock. If that has reached the limit on its wait for deliveries, waits for them again."""
         for step_s in (seconds, 0, 0, 0):
-            start_s = time.monotonic()
             response = self.clock({"advance": step_s, "yes": True})
             assert response.status == 200, response.data
-            if time.monotonic() - start_s < DELIVERY_WAIT_S_MAX:
+            if not response.json()["pending"]:
                 return
 
     def now_s(self) -> float:

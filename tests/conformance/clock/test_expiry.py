@@ -74,7 +74,8 @@ class SharedCluster(OrreryCluster):
         self.command("down")
         self._folder = self._folder.with_name("restored")
         self.command("restore", backups, "--port-base", str(self.port_base))
-        self.command("up", "--services", SERVICES, "--detach", *self._options)
+        release = ("--set=scheduler.hold_http=false", "--set=notifications.hold_http=false")
+        self.command("up", "--services", SERVICES, "--detach", *self._options, *release)
         self.apis.env = self._read_env()
 
     def _read_env(self):
@@ -180,5 +181,7 @@ def test_signatures_keep_real_time(apis):
     url = client.generate_presigned_url("get_object", {"Bucket": "signed", "Key": "a"}, ExpiresIn=900)
     form = client.generate_presigned_post("signed", "a", ExpiresIn=900)
     apis.advance(DAY)
-    assert urllib3.request("POST", form["url"], fields={**form["fields"], "file": ("a", b"a")}).status == 204
+    assert (
+        urllib3.request("POST", form["url"], fields={**form["fields"], "file": ("a", b"a")}, timeout=60).status == 204
+    )
     assert request("GET", url).data == b"a"

@@ -8,7 +8,7 @@ import pytest
 
 from orrery.main import main
 from orrery.testing import Cluster, ClusterError
-from tests.conformance.clock.apis import Apis, request
+from tests.conformance.clock.apis import Apis, Queue, request
 from tests.unit.free_ports import AUTO_PORT_RANGE
 
 
@@ -36,6 +36,16 @@ def test_the_command_the_fixture_and_the_api_move_one_clock(capsys):
         reading = json.loads(capsys.readouterr().out)
         assert reading["offset_s"] == 87_400
         assert reading["now"] == pytest.approx(time.time() + 87_400, abs=600)
+
+
+def test_the_command_names_what_has_not_followed_the_clock(capsys):
+    with Cluster(["scheduler", "telemetry"]) as cluster:
+        apis = Apis(cluster.env)
+        apis.schedule("often", "rate(1 minute)", Queue(apis, "jobs").arn)
+        assert main(["clock", "advance", "3h", "--data-dir", cluster.data_dir]) == 0
+        output = capsys.readouterr().out
+        assert "smaller steps: schedule often." in output
+        assert "The time of telemetry did not move" in output
 
 
 def test_a_reset_returns_to_real_time_unless_it_keeps_data():

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from plugin.local.environment import CONSOLE_VARIABLE
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from tests.conformance.clusters import OrreryCluster
 from tests.conformance.console.tab import Tab
 from tests.unit.orrery.console.browser import CHROMIUM, browser

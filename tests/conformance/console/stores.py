@@ -3,14 +3,14 @@
 import botocore.session
 import urllib3
 
-from plugin.local.environment import CONSOLE_VARIABLE
+from cluster.deployment.variables import CONSOLE_VARIABLE
 
 
-def aws_client(variables, service):
+def aws_client(variables, service, region="us-east-1"):
     return botocore.session.Session().create_client(
         service,
         endpoint_url=variables.get(f"AWS_ENDPOINT_URL_{service.upper()}", variables["AWS_ENDPOINT_URL"]),
-        region_name="us-east-1",
+        region_name=region,
         aws_access_key_id=variables["AWS_ACCESS_KEY_ID"],
         aws_secret_access_key=variables["AWS_SECRET_ACCESS_KEY"],
     )

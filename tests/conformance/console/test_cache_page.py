@@ -220,23 +220,6 @@ def test_an_edit_changes_nothing_else(variables, redis):
     assert written.status == 409
 
 
-def test_the_view_finds_keys_and_reports_cut_values(variables, redis):
-    def details(key):
-        page = console_request(variables, f"views/cache/0?prefix={key}&opened={key}").json()
-        assert [row["name"] for row in page["rows"]] == [key]
-        return page["details"]
-
-    keys = [f"view:{number:04}" for number in range(8000)]
-    redis("MSET", *(word for key in keys for word in (key, "x")))
-    assert {details(key)["text"] for key in keys[::1000]} == {"x"}
-    redis("DEL", *keys)
-    redis("SET", "view:string", "x" * 5000)
-    redis("RPUSH", "view:list", "x" * 5000, *range(200))
-    assert details("view:string")["note"] == "Only the first 4,000 of 5,000 bytes are shown."
-    assert details("view:list")["note"] == "Only 100 of 201 elements are shown."
-    assert "… (5,000 bytes)\n" in details("view:list")["text"]
-
-
 def test_a_name_with_wildcards_finds_its_key_first_and_once(variables, redis):
     redis("SELECT", 10)
     redis("MSET", "a[1]", 1, "a1", 1, "b?", 1, "b1", 1, "c\\d", 1, "x1y2z", 1, "xy2z", 1, "?" * 300, 1)

@@ -10,8 +10,8 @@ import pytest
 import urllib3
 
 from cluster.deployment.catalog import import_service_module, services_with_module
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from cluster.spec import TOKEN_VARIABLE
-from plugin.local.environment import CONSOLE_VARIABLE
 from plugin.local.state import ClusterDirectory
 from tests.conformance.clusters import OrreryCluster, wait_for
 
@@ -85,7 +85,7 @@ def test_calls_have_the_grants_of_the_user(with_users):
     session = cookie | {"x-orrery-edit-token": response.json()["edit_token"]}
     wait_for("ann can write", lambda: put(url, "ann/", session) == 200, 60)
     assert put(url, "bob/", session) == put(url, "bob/", session | {"x-orrery-key": key}) == 403
-    denied = call(url, "kv/list", {}, cookie)
+    denied = call(url, "kv/list", {}, cookie | {"x-orrery-key": key})
     assert (denied.status, b"Enter a longer prefix" in denied.data) == (403, True)
     assert call(url, "kv/list", {"prefix": b64encode(b"ann/").decode()}, cookie).json()["rows"]
     cookie_as_token = {"authorization": "Bearer " + cookie["cookie"].partition("=")[2]}
@@ -140,3 +140,8 @@ async def test_a_user_logs_in_and_creates_a_key(with_users, blank_tab):
     await blank_tab.expect_text("dialog[open] .problem", "permission denied")
     await blank_tab.submit("Create", key="ann/new", value="text")
     await blank_tab.expect(".value pre", "text")
+    await blank_tab.enter("prefix", "")
+    await blank_tab.expect_text(".data-list", "Enter a longer prefix")
+    await blank_tab.click("#logout", "Log out")
+    await blank_tab.expect_text("#account button", "Log in")
+    assert await blank_tab.session.evaluate("localStorage.length") == 0

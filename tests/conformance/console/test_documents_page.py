@@ -115,6 +115,13 @@ def test_queries_accept_any_key(variables, dynamodb):
     assert console_request(variables, "calls/documents/list", query, has_key=False).status == 401
 
 
+def test_the_tables_of_every_region_can_be_read(variables):
+    for region, stored_name in ("eu-west-1", "regional"), ("us-east-1", "us-east-1:regional"):
+        create_table(aws_client(variables, "dynamodb", region), "regional", {"id": "S"}, [{"id": {"S": region}}])
+        rows = all_rows(variables, "documents/list", table=stored_name)
+        assert [row["keys"] for row in rows] == [[f"'{region}'"]]
+
+
 def test_a_filter_can_be_in_parentheses(variables, dynamodb):
     items = [{"id": {"S": name}, "n": {"N": str(n)}, "v": {"N": str(n)}} for name in "ab" for n in range(3)]
     create_table(dynamodb, "grouped", {"id": "S", "n": "N"}, items)
@@ -132,7 +139,7 @@ def test_a_search_reads_the_whole_table(variables, dynamodb):
     assert sorted(int(row["keys"][0]) for row in rows) == list(range(40))
     last = dynamodb.scan(TableName="searched")["Items"][-1]["v"]["N"]
     query = urlencode({"folder": "searched", "prefix": f"v = {last}"})
-    [_, row] = console_request(variables, f"views/documents/1?{query}").json()["rows"]
+    [_, row] = console_request(variables, f"views/documents/0?{query}").json()["rows"]
     assert row["name"] == last
     assert row["cells"][0].endswith(" characters)")
 

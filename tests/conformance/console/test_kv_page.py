@@ -169,3 +169,13 @@ async def test_the_editor_of_a_value_starts_in_its_text_area(tab, kv):
     await tab.click(NAMES, "focused/a")
     await tab.click(".data-detail button", "Edit")
     await tab.expect("dialog[open] textarea:focus", "")
+
+
+async def test_refresh_shows_the_new_value_of_the_open_key(tab, kv):
+    kv.put({b"refreshed": b"old"})
+    await open_keys(tab, "refreshed")
+    await tab.click(NAMES, "refreshed")
+    await tab.expect(VALUE, "old")
+    kv.put({b"refreshed": b"new"})
+    await tab.click(".toolbar button", "Refresh")
+    await tab.expect(VALUE, "new")

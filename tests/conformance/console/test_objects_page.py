@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from services.objects.operations.browsing.changes import MARKER_CONDITION
 from tests.conformance.console.stores import all_rows, aws_client, console_request
 from tests.conformance.console.tab import MARKUP, WITHIN_S
 from tests.waiting import until
@@ -238,6 +239,20 @@ async def test_a_replaced_null_version_is_not_deleted(tab, s3):
     await tab.submit("Delete")
     await tab.expect_text(PROBLEM, "the object has changed")
     assert s3.get_object(Bucket="replaced", Key="note")["Body"].read() == b"new"
+
+
+@pytest.mark.parametrize("body", [b"", b"new"])
+def test_the_removal_of_a_marker_spares_an_object_that_is_written_after_its_check(variables, body):
+    s3 = aws_client(variables, "s3")
+    bucket = f"raced-marker-{len(body)}"
+    s3.create_bucket(Bucket=bucket)
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Suspended"})
+    s3.put_object(Bucket=bucket, Key="a", Body=body)
+    s3.meta.events.register(
+        "before-call.s3.DeleteObject", lambda params, **_: params["headers"].update(MARKER_CONDITION)
+    )
+    with pytest.raises(s3.exceptions.ClientError, match="PreconditionFailed"):
+        s3.delete_object(Bucket=bucket, Key="a", VersionId="null")
 
 
 def test_an_object_that_has_replaced_a_delete_marker_is_not_deleted(variables):

@@ -6,9 +6,9 @@ import pytest
 import urllib3
 
 from cluster.deployment.catalog import SERVICES
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from orrery.console.pages import pages_by_service
 from orrery.supervision.layout import node_names
-from plugin.local.environment import CONSOLE_VARIABLE
 
 WIDTH = 1280
 HEIGHT = 720

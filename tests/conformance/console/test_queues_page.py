@@ -177,3 +177,12 @@ def test_send_rejects_what_sqs_rejects(variables, sqs, delay_s):
     message = receive(sqs, url)
     assert (message["Attributes"]["MessageGroupId"], message["MessageAttributes"]["a"]["BinaryValue"]) == ("g", b"\0")
     assert send(body="/wA=", api="grpc").status == 200
+
+
+async def test_a_reader_gets_no_link_to_the_messages(tab, sqs):
+    sqs.create_queue(QueueName="listed")
+    await tab.session.evaluate("document.body.dataset.reader = true")
+    await tab.click("#navigation a", "Queues")
+    await tab.enter("contains", "listed")
+    await tab.expect(".data-list td:first-child", "listed")
+    assert await tab.texts(".data-list td :is(a, button)") == []

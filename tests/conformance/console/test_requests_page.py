@@ -7,8 +7,8 @@ from urllib.parse import urlencode
 import pytest
 import urllib3
 
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from orrery.console.request_log import BATCH_ENTRIES_MAX
-from plugin.local.environment import CONSOLE_VARIABLE
 from tests.conformance.console.tab import MARKUP
 
 RESOURCES = ".data-list .resources"

@@ -75,11 +75,11 @@ async def test_hits_are_paged_beyond_the_result_window(tab, variables):
 
 async def test_documents_with_the_same_id_differ_by_routing(tab, variables):
     load(variables, "routed", {"1": {"tenant": "none"}}, number_of_shards=3)
-    for tenant in "fgh":
+    for tenant in "abh":
         url = f"{variables['OPENSEARCH_URL']}/routed/_doc/2?routing={tenant}&refresh=true"
         assert (await asyncio.to_thread(urllib3.request, "PUT", url, json={"tenant": tenant}, timeout=60)).status == 201
     await tab.visit(variables["ORRERY_CONSOLE_URL"].replace("#", "?page=search/search&index=routed#"))
-    for tenant in ("f", "g", "h", "none"):
+    for tenant in ("a", "b", "h", "none"):
         await tab.click(".fields > span", f"tenant {tenant}")
         await tab.expect_text(".data-detail pre", f'"tenant": "{tenant}"')
 

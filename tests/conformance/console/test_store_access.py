@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 import urllib3
 
-from plugin.local.environment import CONSOLE_VARIABLE
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from tests.conformance.clusters import OrreryCluster, wait_for
 from tests.conformance.console.stores import aws_client, console_request
 
@@ -100,5 +100,3 @@ def test_an_anonymous_visitor_cannot_read_a_cache_that_has_a_password(tmp_path):
         variables = json.loads(cluster.command("env", "--json"))
         wait_for("the operator can read", lambda: console_request(variables, "calls/cache/list", {}).status == 200, 60)
         assert console_request(variables, "calls/cache/list", {}, has_key=False).status == 401
-        assert console_request(variables, "views/cache/0", has_key=False).status == 401
-        assert console_request(variables, "views/cache/0").status == 200

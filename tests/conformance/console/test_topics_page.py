@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from kafka.partitioner import murmur2
 
-from plugin.local.environment import CONSOLE_VARIABLE
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from tests.conformance.console.stores import console_request
 from tests.conformance.console.tab import MARKUP, WITHIN_S
 
@@ -185,12 +185,13 @@ async def test_the_offsets_of_a_group_are_reset(tab, kafka, variables):
         await tab.expect(FIRST, "rewound", "rewound")
         await reset("0", "0")
         await reset("0", "5", partition="1", to="latest")
-        await reset("5", "5", to="offset", offset="99")
         await reset("2", "2", to="offset", offset="2")
         await tab.expect("dialog.editor")
         await tab.click(".toolbar button", "Reset offsets")
         await tab.submit("Reset", offset="4")
         await tab.expect_text("dialog[open] .problem", "Select Offset as the new position")
+        await tab.submit("Reset", to="offset", offset="1799000000000")
+        await tab.expect_text("dialog[open] .problem", "is beyond the end of partition")
         await tab.submit("Cancel")
         assert [each.offset for each in consumer.committed(partitions, WITHIN_S)] == [2, 2]
         request = {"group": "rewinding", "topic": "rewound", "to": "earliest"}
@@ -202,6 +203,27 @@ async def test_the_offsets_of_a_group_are_reset(tab, kafka, variables):
         assert consumer.poll(WITHIN_S).offset() == 2
         rejected = call(request)
         assert (rejected.status, b"has no members" in rejected.data) == (409, True)
+
+
+async def test_a_reset_from_a_topics_page_selects_that_topic(tab, kafka, variables):
+    topics = ("audit-sales", "sales")
+    for topic in topics:
+        kafka.create(topic, 2)
+        kafka.produce(topic, *({"value": "a", "partition": partition} for partition in (0, 1, 1)))
+    with closing(kafka.consumer("selling")) as consumer:
+        consumer.commit(offsets=[TopicPartition(topic, 0, 1) for topic in topics], asynchronous=False)
+    await tab.visit(variables[CONSOLE_VARIABLE].replace("#", "?page=broker/groups&topic=sales#"))
+    await tab.expect(".data-list td", "selling", "Classic", "Empty", "0", "2", "2")
+    await tab.click(".data-list a", "selling")
+    await tab.expect(".data-list td:nth-child(3)", "1", "none")
+    await tab.click(".toolbar button", "Reset offsets")
+    await tab.submit("Reset")
+    await tab.expect(".data-list td:nth-child(3)", "0", "0")
+    await tab.click(".breadcrumbs a", "selling")
+    await tab.expect(".data-list td:nth-child(3)", "1", "none", "0", "0")
+    await tab.click(".toolbar button", "Reset offsets")
+    await tab.expect_text("dialog[open] button", "Reset")
+    assert await tab.session.evaluate("document.querySelector('dialog[open] [name=topic]').value") == ""
 
 
 async def test_a_topic_that_was_created_again_is_followed_from_its_start(tab, kafka, cluster):

@@ -112,3 +112,8 @@ def test_a_local_page_that_is_not_listed_gets_no_cors_headers(dev: AwsCluster, a
     for method in ("OPTIONS", "GET", "POST"):
         response = send(dev.url(api), method, origin="http://localhost:5173", access_control_request_method="POST")
         assert "access-control-allow-origin" not in response.headers
+
+
+@pytest.mark.parametrize("target", ["k" * 1025, "key?versionId=malformed"], ids=["long key", "version ID"])
+def test_an_invalid_object_address_gets_status_400(dev: AwsCluster, target: str) -> None:
+    assert send(f"{dev.url('s3')}/bucket/{target}", **SIGNED).status == 400

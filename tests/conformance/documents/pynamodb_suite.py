@@ -9,7 +9,7 @@ from tests.conformance.documents.third_party import temporary_cluster
 
 PYTHON = ROOT / "build" / "pynamodb" / "bin" / "python"
 NEEDS_REGIONS = "tests/integration/test_transaction_integration.py::test_transact_write__error__different_regions"
-"""A test that expects each region to have its own tables. A cluster has one set of tables for all region names."""
+"""A test with tables in two regions, which the recorded run does not include."""
 
 
 def main(directory: str) -> int:

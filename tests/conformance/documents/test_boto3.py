@@ -21,7 +21,7 @@ from tests.conformance.clusters import ClusterFailed, OrreryCluster, orrery_skip
 
 pytestmark = pytest.mark.timeout(400)
 WAIT_S_MAX = 120
-TABLES, ITEMS, SHARDS = VIEWS
+ITEMS, SHARDS = VIEWS
 
 
 def wait_for_view(folder, view, condition, /, **query):
@@ -40,7 +40,6 @@ def has_rows(*names):
 
 
 def check_views(folder):
-    wait_for_view(folder, TABLES, lambda page: page.details.rows[0][:2] == ["by-city", "global"], opened="accounts")
     wait_for_view(folder, ITEMS, has_rows("accounts", "accounts/by-city"))
     wait_for_view(folder, ITEMS, has_rows("..", "'ann'", "'bob'"), folder="accounts")
     wait_for_view(folder, ITEMS, has_rows("..", "'bob'"), folder="accounts/by-city", prefix="balance > 10")

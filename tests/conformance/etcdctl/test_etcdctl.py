@@ -48,6 +48,7 @@ def test_script_has_enough_commands() -> None:
     assert len(COMPARED) >= COMMANDS_MIN
 
 
+@pytest.mark.rotating
 def test_etcd_output_is_deterministic(oracle: dict[str, CommandOutput], tmp_path: Path) -> None:
     """The script is deterministic and the masks are sufficient: a second etcd cluster gives the same output."""
     with closing(EtcdCluster(tmp_path / "another")) as cluster:
@@ -55,6 +56,7 @@ def test_etcd_output_is_deterministic(oracle: dict[str, CommandOutput], tmp_path
     assert not differences(oracle, again), "\n".join(differences(oracle, again).values())
 
 
+@pytest.mark.rotating
 def test_comparison_detects_different_limits(oracle: dict[str, CommandOutput], tmp_path: Path) -> None:
     """The comparison detects real differences: etcd with lower limits differs in the steps that reach them."""
     limits = ("--max-txn-ops", "64", "--max-request-bytes", "900000")

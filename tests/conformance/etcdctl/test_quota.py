@@ -30,7 +30,7 @@ STEPS = [
     Step(name="there is room", run="put a 1"),
 ]
 
-pytestmark = [pytest.mark.usefixtures("etcdctl"), pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.rotating, pytest.mark.usefixtures("etcdctl"), pytest.mark.timeout(240)]
 
 
 def test_quota_alarm_and_recovery_match_etcd(tmp_path: Path) -> None:

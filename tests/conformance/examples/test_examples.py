@@ -146,6 +146,7 @@ def _read_leader(program: "subprocess.Popen[str]", but: str = "nobody") -> str:
     raise AssertionError("it ended without a leader")
 
 
+@pytest.mark.rotating
 def test_eventsourcing_recorder_suite_passes(running: ExampleRunner) -> None:
     done = subprocess.run(
         [str(PYTHON), "-m", "tests.conformance.examples.recorder_suite"],

@@ -135,6 +135,7 @@ def test_pytest_is_explored_per_test_and_a_replay_reproduces_the_finding(project
     assert "1 request got the fault" in errors
 
 
+@pytest.mark.rotating
 def test_a_wrapper_with_plugins_and_a_resource_made_at_import(project):
     project.write_tests(
         "call('SET base 1')\n"
@@ -174,6 +175,7 @@ def test_orrerys_fixtures_attach_and_reset_only_a_used_cluster(project):
     }
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_a_signal_leaves_no_process_and_keeps_the_findings(project, number):
     project.write_tests(
@@ -200,6 +202,7 @@ def test_a_signal_leaves_no_process_and_keeps_the_findings(project, number):
         assert (process.returncode, list(findings_of(output)), json.loads(output)["unexplored"]) == (130, ["test_a"], 1)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("command", "message"),
     [
@@ -215,6 +218,7 @@ def test_a_suite_that_cannot_be_explored_is_not_clean(project, command, message)
     assert (code, message in output) == (2, True), output
 
 
+@pytest.mark.rotating
 def test_a_logged_error_is_a_finding_only_for_a_write(project):
     project.write_tests(
         "import dataclasses, logging, unittest\n"
@@ -234,6 +238,7 @@ def test_a_logged_error_is_a_finding_only_for_a_write(project):
     assert ("1 suspicion" in errors, "Frozen    test_it.py:" in errors) == (True, True), errors
 
 
+@pytest.mark.rotating
 def test_a_deadline_that_passes_before_a_retry_is_only_a_suspicion(project):
     project.write_tests(
         "def call_with_pause(command):\n"
@@ -251,6 +256,7 @@ def test_a_deadline_that_passes_before_a_retry_is_only_a_suspicion(project):
     assert "because a plain delay" in errors
 
 
+@pytest.mark.rotating
 def test_an_unlimited_wait_is_a_finding_only_if_the_call_or_the_test_has_a_limit(project):
     project.write_tests(
         "import pytest\n"
@@ -280,6 +286,7 @@ def test_the_clock_replaces_the_wait_for_an_expiry(project):
     assert (project.path / "runs").read_text().splitlines() == ["1 True", "1 True", "0 True"]
 
 
+@pytest.mark.rotating
 def test_a_replay_counts_in_each_body_and_allows_for_its_delay(project):
     project.write_tests(
         "import pytest\n"
@@ -294,6 +301,7 @@ def test_a_replay_counts_in_each_body_and_allows_for_its_delay(project):
     assert (code, errors.count("2 requests got the fault")) == (0, 2), output
 
 
+@pytest.mark.rotating
 def test_a_replay_without_a_delay_also_outlasts_pytest_timeout(project):
     project.write_tests("def test_a(): time.sleep(0.4 * (count_with_retry('a') - 1))")
     timeout = ("-p", "pytest_timeout", "--timeout=0.2")
@@ -325,6 +333,7 @@ def test_a_rule_that_cannot_match_is_rejected_before_the_command_runs(project):
     assert (code, output, "did you mean INCR" in errors) == (2, "", True), errors
 
 
+@pytest.mark.rotating
 @pytest.mark.skipif(not shutil.which("go"), reason="go not found")
 def test_go_is_explored_as_a_whole_despite_its_cache(project):
     project.copy("go")
@@ -337,6 +346,7 @@ def test_go_is_explored_as_a_whole_despite_its_cache(project):
     assert (code, "got 2 visits, want 1" in output) == (1, True)
 
 
+@pytest.mark.rotating
 @pytest.mark.skipif(not shutil.which("node"), reason="node not found")
 def test_node_is_explored_per_test_from_a_junit_file(project):
     project.copy("node")
@@ -349,6 +359,7 @@ def test_node_is_explored_per_test_from_a_junit_file(project):
     assert ("2 !== 1" in errors, "1 surfaced" in errors) == (True, True), errors
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("step", "message"),
     [
@@ -365,6 +376,7 @@ def test_a_later_step_of_the_command_makes_the_result_incomplete(project, step, 
     assert (project.path / "steps").read_text() == "ran\n"
 
 
+@pytest.mark.rotating
 def test_a_test_keeps_its_requests_if_it_ends_nodes_or_patches_modules(project):
     project.write_tests("""
 import json
@@ -410,6 +422,7 @@ def test_ignored(): asyncio.run(ignore_error_and_wait())
     assert "in ignore_error_and_wait" in (project.path / "r.html").read_text()
 
 
+@pytest.mark.rotating
 def test_a_row_inserted_twice_after_a_lost_commit_response_is_found_and_the_fix_is_accepted(project):
     try:
         find_installation()
@@ -429,6 +442,7 @@ def test_a_row_inserted_twice_after_a_lost_commit_response_is_found_and_the_fix_
     assert "Remedy: Store an idempotency key" in errors
 
 
+@pytest.mark.rotating
 def test_a_test_that_runs_alone_may_wait_for_a_session_fixture(project):
     project.write_tests(
         "import pytest\n"

@@ -93,6 +93,7 @@ def bank(project):
     return project
 
 
+@pytest.mark.rotating
 def test_each_statement_on_a_table_and_a_call_of_a_function_get_faults(bank):
     code, output, errors = bank.run("explore", *LOST, "--jobs=1", "--", *PYTEST)
     findings = json.loads(output)["findings"]
@@ -124,6 +125,7 @@ def test_each_script_on_a_key_gets_faults_and_eval_is_a_retry_of_evalsha(project
     assert "--fault 'redis:EVALSHA:stock#2 drop-response'" in errors
 
 
+@pytest.mark.rotating
 def test_each_caller_of_a_shared_script_gets_faults_and_a_lost_thread_of_the_application_is_a_finding(project):
     project.write_tests(
         "import threading, worker\n"

@@ -89,6 +89,7 @@ def test_a_coverage_check_passes_and_its_tests_are_interrupted(project):
     assert report["complete"], errors
 
 
+@pytest.mark.rotating
 def test_a_twin_gets_a_copy_of_an_open_postgresql_session(project):
     try:
         find_installation()

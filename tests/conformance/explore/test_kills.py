@@ -31,6 +31,7 @@ def test_finds_the_task_that_a_dead_worker_leaves_running(project: Project) -> N
     assert difference == {"place": "redis:task:*", "actual": "status=RUNNING", "expected": "status=DONE, finished=*"}
 
 
+@pytest.mark.rotating
 def test_crash_selects_the_kills_and_the_replay_repeats_one(project: Project) -> None:
     _, report = explore(project, *RECOVER, "--faults", "crash")
     rules = [finding["rule"] for finding in report["findings"]]

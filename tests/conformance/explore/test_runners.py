@@ -84,6 +84,7 @@ def test_node_is_explored_per_test(project):
     assert_explored_per_test(project, "npm", "test")
 
 
+@pytest.mark.rotating
 @needs_node
 @pytest.mark.parametrize("script", ["jest", "mocha", "vitest"])
 def test_an_installed_runner_is_explored_per_test_despite_its_options(project, script):
@@ -91,6 +92,7 @@ def test_an_installed_runner_is_explored_per_test_despite_its_options(project, s
     assert_explored_per_test(project, "npm", "run", script)
 
 
+@pytest.mark.rotating
 @needs_node
 def test_a_runners_timeout_does_not_fail_a_delayed_test_and_a_lost_rejection_has_surfaced(project):
     project.copy("runners")
@@ -106,6 +108,7 @@ def test_a_runners_timeout_does_not_fail_a_delayed_test_and_a_lost_rejection_has
     assert ("2 tolerated" in errors, "2 surfaced" in errors) == (True, True), errors
 
 
+@pytest.mark.rotating
 @needs_node
 def test_an_assertion_that_keeps_a_mocha_test_from_calling_done_is_its_failure(project):
     project.copy("runners")

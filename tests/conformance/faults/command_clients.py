@@ -46,7 +46,7 @@ def sqs(env):
     return _sqs(env["AWS_ENDPOINT_URL_SQS"], env["AWS_ACCESS_KEY_ID"], env["AWS_SECRET_ACCESS_KEY"])
 
 
-def _etcd_channel(env) -> grpc.Channel:
+def etcd_channel(env) -> grpc.Channel:
     return grpc.insecure_channel(env["ETCDCTL_ENDPOINTS"].removeprefix("http://"), [("grpc.enable_http_proxy", 0)])
 
 
@@ -56,7 +56,7 @@ def write(env, protocol: str, name: str) -> None:
     elif protocol == "sqs":
         sqs(env).create_queue(QueueName=name)
     elif protocol == "etcd":
-        with _etcd_channel(env) as channel:
+        with etcd_channel(env) as channel:
             rpc_pb2_grpc.KVStub(channel).Put(rpc_pb2.PutRequest(key=name.encode()))
     elif protocol == "kafka":
         producer = confluent_kafka.Producer({"bootstrap.servers": env["ORRERY_KAFKA_BOOTSTRAP"]})
@@ -80,7 +80,7 @@ def is_applied(env, protocol: str, name: str) -> bool | None:
     if protocol == "sqs":
         return bool(sqs(env).list_queues(QueueNamePrefix=name).get("QueueUrls"))
     if protocol == "etcd":
-        with _etcd_channel(env) as channel:
+        with etcd_channel(env) as channel:
             return rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=name.encode())).count == 1
     if protocol == "postgres":
         with psycopg.connect(env["DATABASE_URL"]) as connection:

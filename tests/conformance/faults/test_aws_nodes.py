@@ -97,7 +97,9 @@ def test_a_denied_request_gets_no_fault(aws, bucket):
 
 
 @pytest.mark.parametrize("revocation", REVOCATIONS, ids=["user", "role"])
-@pytest.mark.parametrize("target", ["s3:PutObject", "scheduler:DeleteSchedule"])
+@pytest.mark.parametrize(
+    "target", ["s3:PutObject", pytest.param("scheduler:DeleteSchedule", marks=pytest.mark.rotating)]
+)
 def test_a_delayed_request_is_authorized_again(aws, bucket, target, revocation):
     name, user = add_writer(aws.command)
     client = aws.client(target.partition(":")[0], keys=(user["access_key_id"], user["secret_access_key"]))

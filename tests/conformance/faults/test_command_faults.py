@@ -362,6 +362,7 @@ def test_the_applications_own_sitecustomize_still_runs(command, tmp_path):
     assert subprocess.check_output([sys.executable, "-c", ""], env=env, text=True) == "customized\n"
 
 
+@pytest.mark.rotating
 def test_a_test_under_orrery_run_can_kill_its_worker_after_a_reset(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTEST_XDIST_WORKER_COUNT", raising=False)  # A worker would start a cluster of its own.
     worker = redis_program("call(connect(), 'INCR jobs')")

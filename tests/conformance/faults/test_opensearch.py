@@ -146,7 +146,6 @@ def test_a_stale_search_sees_only_refreshed_writes(cluster, client, name):
         bulk(client, name, "c")
         client("delete", index=name, id="a")
         bulk(client, name, "d")
-        wait_for("the writes are searchable", lambda: client("count", index=name)["count"] == 3, WAIT_S)
         assert found(client, name) == ["a", "b"]
         client("indices.refresh", index=name)
         assert found(client, name) == ["b", "c", "d"]

@@ -236,6 +236,7 @@ def test_hints(cache: Cache, key: str) -> None:
         (entry,) = (each for each in log.entries() if each.hints and each.hints.worthwhile_kinds)
     assert entry.hints
     assert (entry.operation, entry.hints.is_idempotent, entry.hints.expiry_s) == ("EXEC", False, 3)
+    assert entry.hints.role == "claim"
     assert entry.hints.worthwhile_kinds == ["drop-request", "drop-response", "error", "delay", "delay-response"]
 
 

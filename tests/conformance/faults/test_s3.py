@@ -120,7 +120,7 @@ def test_a_delayed_put_that_is_rejected_is_logged_as_not_applied(aws, s3, bucket
 def test_a_delayed_form_upload_succeeds(aws, s3, bucket):
     form = s3.generate_presigned_post(bucket, "a")
     with aws.fault("s3:PostObject delay=100ms") as rule:
-        response = urllib3.request("POST", form["url"], fields={**form["fields"], "file": ("a", LARGE)})
+        response = urllib3.request("POST", form["url"], fields={**form["fields"], "file": ("a", LARGE)}, timeout=60)
         assert (response.status, rule.hits) == (204, 1)
         assert logged(rule, "PostObject")[0].duration_s > 0.09
     assert read(s3, bucket, "a") == LARGE
@@ -151,7 +151,9 @@ def test_a_copy_and_a_completion_can_fail_with_status_200(aws, s3, retrying, buc
         # botocore reports status 500 for such a response.
         assert failure_of(s3.complete_multipart_upload, **upload, MultipartUpload=parts)[0] == code
         url = s3.generate_presigned_url("copy_object", copy)
-        response = urllib3.request("PUT", url, headers={"x-amz-copy-source": copy["CopySource"]}, retries=False)
+        response = urllib3.request(
+            "PUT", url, headers={"x-amz-copy-source": copy["CopySource"]}, retries=False, timeout=60
+        )
         assert (response.status, f"<Error><Code>{code}</Code>" in response.data.decode()) == (200, True)
         [entry] = logged(rule, "CopyObject")
         assert (entry.outcome, entry.status, entry.code, entry.hints.is_applied) == ("failed", 200, code, is_applied)

@@ -16,6 +16,8 @@ from tests.conformance.faults.service_cluster import WAIT_S, cluster_fixture
 
 cluster = cluster_fixture("kv,lock,registry,search,tables", ("--secure", "--users"))
 
+pytestmark = pytest.mark.rotating
+
 
 def send(cluster, method, address, path, body=None, token=None):
     ca, *certificate = (cluster.variables[name] for name in CERTIFICATE_VARIABLES)

@@ -146,7 +146,9 @@ def test_query_protocol(cluster, queue):
         request = AWSRequest("POST", queue.url, {"content-type": "application/x-www-form-urlencoded"}, body)
         keys = Credentials(cluster.variables["AWS_ACCESS_KEY_ID"], cluster.variables["AWS_SECRET_ACCESS_KEY"])
         SigV4Auth(keys, "sqs", "us-east-1").add_auth(request)
-        response = urllib3.request("POST", queue.url, body=body, headers=dict(request.headers), retries=False)
+        response = urllib3.request(
+            "POST", queue.url, body=body, headers=dict(request.headers), retries=False, timeout=60
+        )
         return response.status, response.data.decode()
 
     with cluster.rule("sqs:SendMessage error=RequestThrottled"):

@@ -48,6 +48,7 @@ def curl(cluster: OrreryCluster) -> Curl:
     return Curl(cluster.gateway_addresses[0])
 
 
+@pytest.mark.rotating
 def test_client_generated_from_openapi(cluster: OrreryCluster, tmp_path: Path) -> None:
     if reason := clients_skip_reason():
         pytest.skip(reason)

@@ -43,6 +43,8 @@ EXPECTED_FAILURES = {
 """Name patterns of the expected failures, by reason."""
 SHA512 = "DjuwN9nUZXLTW+wav1LRESCZNVxl8SshwOy4z1pxuWbWt5/ay6sM9QQ1lebBaDO6P1IMBoK6mdf+PuVP/QNL8A=="
 
+pytestmark = pytest.mark.rotating
+
 
 @pytest.fixture
 def tests() -> Path:

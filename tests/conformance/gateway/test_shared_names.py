@@ -36,7 +36,9 @@ def test_an_application_and_a_service_share_a_name(data_dir, port):
 
         def get(path: str) -> str:
             headers = {"authorization": f"Bearer {variables['ORRERY_TOKEN']}"}
-            return urllib3.request("GET", variables["ORRERY_GATEWAY_URL"] + path, headers=headers).data.decode()
+            return urllib3.request(
+                "GET", variables["ORRERY_GATEWAY_URL"] + path, headers=headers, timeout=60
+            ).data.decode()
 
         cluster.command("gateway", "apps", "add", "notifications", port, "--route", "/v1/notifications")
         cluster.command("gateway", "apps", "add", "postgres", port)

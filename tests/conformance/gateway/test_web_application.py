@@ -23,7 +23,7 @@ MODULES = BUILD_DIR / "webapp" / "node_modules"
 VITE = ("node", str(MODULES / "vite" / "bin" / "vite.js"))
 VITE_NODE_MIN = (20, 19)
 # Each case starts two browsers, Vite and several commands, which takes minutes on a busy machine.
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.rotating, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

@@ -134,6 +134,7 @@ async def test_one_login_serves_the_gateway_and_the_console(cluster: Cluster, tm
         await wait_until(page, "document.getElementById('user')")
         assert await page.evaluate("document.getElementById('user').textContent") == '<b>"alice"</b>'
         assert [await status(page, path) for path in ("/api/pages", "/api/logs/gateway-1")] == [200, 403]
+        assert "Requests" not in await page.evaluate("document.getElementById('navigation').textContent")
         await click(page, "#logout")
         await wait_until(page, "document.getElementById('login')")
         assert await status(page, "/api/pages") == 401

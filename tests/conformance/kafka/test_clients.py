@@ -23,6 +23,7 @@ from tests.conformance.kafka.scenarios import SCENARIOS
 
 HERE = Path(__file__).parent
 IN_PYTHON = {"aiokafka": "aiokafka_session", "kafka-python": "kafka_python_session", "confluent": "confluent_session"}
+ROTATING = [pytest.param(name, marks=pytest.mark.rotating(name)) for name in ("kafkajs", "franz-go", "java")]
 
 pytestmark = pytest.mark.timeout(BUILD_S_MAX + 120)
 
@@ -40,7 +41,7 @@ def session(client: str) -> list[str]:
     return python_session(f"tests.conformance.kafka.{IN_PYTHON[client]}")
 
 
-@pytest.fixture(scope="module", params=[*IN_PYTHON, "kafkajs", "franz-go", "java"])
+@pytest.fixture(scope="module", params=[*IN_PYTHON, *ROTATING])
 def results(request: pytest.FixtureRequest, brokers: OrreryCluster) -> dict[str, str]:
     return run_session(session(request.param), ",".join(brokers.broker_addresses))
 

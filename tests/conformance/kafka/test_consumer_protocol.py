@@ -161,6 +161,7 @@ def test_three_clients_share_a_group(pipeline: Pipeline) -> None:
     pipeline.admin.delete_consumer_groups([pipeline.group])[pipeline.group].result(TIMEOUT_S)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("client", CLIENTS)
 def test_members_change_while_brokers_are_killed(
@@ -188,6 +189,7 @@ def test_members_change_while_brokers_are_killed(
         assert duplicates(copies) == []
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("client", CLIENTS)
 def test_rebalance_survives_lost_heartbeat_responses(client: str, pipeline: Pipeline, brokers: OrreryCluster) -> None:
     """The request timeout of librdkafka is the heartbeat interval, so it also loses the responses of a slow broker."""
@@ -209,6 +211,7 @@ def test_rebalance_survives_lost_heartbeat_responses(client: str, pipeline: Pipe
     members.wait_until_balanced(PARTITIONS)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("client", CLIENTS)
 def test_static_member_restarts_without_a_rebalance(client: str, pipeline: Pipeline) -> None:
     members = pipeline.members
@@ -228,6 +231,7 @@ def test_static_member_restarts_without_a_rebalance(client: str, pipeline: Pipel
     pipeline.drain()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("client", CLIENTS)
 def test_regular_expression_follows_the_topics(client: str, pipeline: Pipeline) -> None:
     members = pipeline.members
@@ -243,6 +247,7 @@ def test_regular_expression_follows_the_topics(client: str, pipeline: Pipeline) 
     pipeline.drain()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("assignor", ["range", "cooperative-sticky"])
 @pytest.mark.parametrize("client", CLIENTS)
@@ -265,6 +270,7 @@ def test_rolling_change_from_classic_and_back(client: str, assignor: str, mode: 
         assert duplicates(copies) == []
 
 
+@pytest.mark.rotating
 def test_share_consumer_of_java_fails(pipeline: Pipeline) -> None:
     pipeline.members.join("java.1", "share", topic=pipeline.input)
     assert "does not support the share group protocol" in pipeline.members.wait_for_failure("java.1")

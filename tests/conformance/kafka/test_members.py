@@ -9,7 +9,7 @@ import pytest
 from tests.conformance.clients import ROOT, clients_skip_reason, python_session
 from tests.conformance.clusters import OrreryCluster, orrery_skip_reason
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.rotating, pytest.mark.timeout(300)]
 
 
 def test_clients_survive_adding_and_removing_brokers(tmp_path: Path) -> None:

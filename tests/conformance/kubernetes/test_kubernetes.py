@@ -134,6 +134,7 @@ def check_optional_services(plane: ControlPlane, overlay: Path) -> None:
         assert f"statefulset.apps/{name} created" in applied
 
 
+@pytest.mark.rotating
 def test_control_plane_runs_on_kv_and_accepts_manifests(kv: OrreryCluster, tmp_path: Path) -> None:
     files = tmp_path / "kubernetes"
     shutil.copytree(FOLDER, files, ignore=shutil.ignore_patterns("keys"))

@@ -112,6 +112,7 @@ def test_the_notify_example_sends_its_mail_to_the_inbox(aws, handle, to, monkeyp
     assert handle.wait_for_mail(to=to, subject="Shipped")["Text"].strip() == "A lamp"
 
 
+@pytest.mark.rotating
 def test_the_tools_and_ses_work_with_tls_and_users(tmp_path, to, monkeypatch):
     with closing(AwsCluster(tmp_path, "notifications", "--profile", "small", "--secure", "--users")) as aws:
         handle = Cluster()

@@ -26,6 +26,7 @@ def redis(host, port, *commands, tls=None):
             return [replies.readline().strip() for _ in commands]
 
 
+@pytest.mark.rotating
 def test_the_port_survives_the_loss_of_each_node(tmp_path):
     port = free_port()
 
@@ -61,7 +62,7 @@ ip link set lo up
 trap '"$0" down' EXIT
 "$0" up --detach --profile small --ports standard --services broker
 curl -sS localhost:4566/?Action=ListQueues | grep MissingAuthenticationToken
-"$0" up --detach --services objects,cache,registry
+"$0" up --detach --services objects,cache,registry,kv
 curl -sS localhost:4566 | grep AccessDenied
 curl -sS localhost:9000 | grep AccessDenied
 curl -sS localhost:9324/?Action=ListQueues | grep MissingAuthenticationToken

@@ -31,11 +31,12 @@ from tests.conformance.clusters import ORRERY
 from tests.conformance.postgres.scenarios import CHANNEL_BINDING, FAULT_SCENARIOS, SCENARIOS
 
 HERE = Path(__file__).parent
+ROTATING = [pytest.param(name, marks=pytest.mark.rotating(name)) for name in ("node-postgres", "pgx", "jdbc")]
 
 pytestmark = pytest.mark.timeout(BUILD_S_MAX + 120)
 
 
-@pytest.fixture(scope="module", params=["psycopg", "asyncpg", "node-postgres", "pgx", "jdbc"])
+@pytest.fixture(scope="module", params=["psycopg", "asyncpg", *ROTATING])
 def driver(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

@@ -10,11 +10,12 @@ import socket
 
 import pytest
 
+from cluster.external.directory import DATA, HOME
+from cluster.external.server import ServerError
 from net.security.tls import TlsSection
 from services.postgres.config import PostgresSection
 from services.postgres.routing import Routing
-from services.postgres.server.installation import DATA, HOME
-from services.postgres.server.instance import Instance, ServerError
+from services.postgres.server.instance import Instance
 from services.postgres.server.standalone import StandaloneServer
 from services.postgres.server.system_settings import FILE
 from tests.unit.free_ports import free_port

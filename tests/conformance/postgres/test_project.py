@@ -12,7 +12,10 @@ from urllib.request import urlopen
 
 import pytest
 
+from orrery.project.file import parse_project
+from orrery.project.seed import apply_create
 from orrery.testing import Cluster, ClusterError
+from plugin.local.state import ClusterDirectory
 from services.postgres.server.installation import find_installation
 
 ROLE = 'Shop "owner"'
@@ -65,6 +68,23 @@ def write_project(directory, files):
     for name, content in files.items():
         (directory / "init" / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / "init" / name).write_bytes(content)
+
+
+def test_removed_options_of_roles_and_databases_end(tmp_path):
+    head = 'services = ["postgres"]\n[env]\nPGSERVICE = "undefined"\n[create]\n'
+    (tmp_path / "orrery.toml").write_text(head)
+    roles = '{ name = "a", password = "x", superuser = true }, { name = "b", password = "x" }, "c"'
+    with Cluster(project_dir=tmp_path, profile="small") as cluster:
+        directory = ClusterDirectory(cluster.data_dir)
+        first = f'{head}roles = [{roles}]\ndatabases = [{{ name = "{DATABASE}", owner = "a" }}]'
+        apply_create(directory, directory.require_state(), parse_project(first))
+        psql(cluster, "ALTER ROLE b PASSWORD 'own' CREATEDB")
+        second = f'{head}roles = ["a", "b"]\ndatabases = ["{DATABASE}"]'
+        apply_create(directory, directory.require_state(), parse_project(second))
+        flags = "SELECT rolsuper, rolcreatedb, rolcanlogin FROM pg_roles WHERE length(rolname) = 1 ORDER BY rolname"
+        assert psql(cluster, flags, PGUSER="a") == ["f|f|t", "f|t|t", "f|f|f"]
+        owner = "SELECT datdba::regrole FROM pg_database WHERE datname = current_database()"
+        assert psql(cluster, owner, PGUSER="b", PGPASSWORD="own") == ["postgres"]
 
 
 def test_a_reset_restores_the_seeded_state_without_running_the_files(tmp_path, monkeypatch):
@@ -143,14 +163,13 @@ def test_unset_variables_reach_the_application_from_neither_the_cluster_nor_the_
     assert not re.search(r"(?m)^(export )?DATABASE_URL=", done.stdout)
 
 
-def test_the_remedy_for_an_overridden_test_database_also_clears_the_shell(tmp_path, orrery, monkeypatch):
+def test_unset_for_an_overridden_test_database_also_clears_the_shell(tmp_path, orrery, monkeypatch):
     project = 'services = ["redis"]\nprofile = "small"\nports = "auto"\n'
     (tmp_path / "orrery.toml").write_text(project)
     (tmp_path / ".env.test").write_text("REDIS_URL=redis://localhost/1")
-    remedy = 'unset = ["REDIS_URL"]'
-    assert remedy in orrery(*UP).stderr
-    assert remedy in orrery("env").stderr
-    (tmp_path / "orrery.toml").write_text(project + remedy)
+    assert orrery(*UP).returncode == 0
+    assert "not exporting REDIS_URL" in orrery("env").stderr
+    (tmp_path / "orrery.toml").write_text(project + 'unset = ["REDIS_URL"]')
     monkeypatch.delenv("REDIS_URL", raising=False)
     assert "REDIS_URL" not in orrery("env").stdout
     monkeypatch.setenv("REDIS_URL", "redis://localhost:6379")

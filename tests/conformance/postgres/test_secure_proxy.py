@@ -41,6 +41,7 @@ def members(tmp_path_factory, installation):
         yield started
 
 
+@pytest.mark.rotating
 def test_the_certificate_names_the_address_for_libpq_14(members):
     certificate = x509.load_pem_x509_certificate(next(members.folder.rglob("postgres-server.crt")).read_bytes())
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

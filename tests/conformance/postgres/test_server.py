@@ -13,13 +13,14 @@ from urllib.request import urlopen
 
 import pytest
 
+from cluster.external.directory import DATA, HOME, INITIAL_DATA
 from orrery.cli.env_command import env
 from plugin.local.liveness import is_alive, is_process_suspended, process_start_time
 from plugin.local.state import ClusterDirectory
 from runtime.real.keeper_process import descendants
-from services.postgres.server.installation import DATA, HOME, INITIAL_DATA
 from services.postgres.server.locales import SOURCES_LIST, icu_fallback
 from tests.conformance.clusters import ClusterFailed, OrreryCluster, orrery_nodes, wait_for
+from tests.conformance.postgres.slow_shutdown import delayed_shutdown, stop_slowly
 
 WAIT_S = 20.0
 HOSTILE = {"PGPORT": "1", "PGSERVICE": "absent", "PGOPTIONS": "--absent=1", "PGSSLNEGOTIATION": "direct"}
@@ -104,10 +105,10 @@ def test_defaults(node, psql):
     assert data.parents[2].stat().st_mode & 0o777 == 0o700
 
 
-def test_env_warns_of_the_variables_of_an_earlier_secure_cluster(node, monkeypatch, capsys):
+def test_env_unsets_the_variables_of_an_earlier_secure_cluster(node, monkeypatch, capsys):
     monkeypatch.setenv("PGSSLMODE", "verify-full")
     assert env(ClusterDirectory(Path(node.status()[0]["data_dir"]).parents[1])) == 0
-    assert "run `unset PGSSLMODE`" in capsys.readouterr().err
+    assert "unset PGSSLMODE" in capsys.readouterr().out.splitlines()
 
 
 def test_the_servers_own_connections_default_to_itself(node, psql):
@@ -202,6 +203,23 @@ def test_committed_rows_survive_a_kill(node, psql):
     assert "automatic recovery in progress" in node.command("logs")
 
 
+@pytest.mark.rotating
+def test_a_slow_shutdown_keeps_unlogged_rows(node, psql):
+    variables = node.variables()
+    assert psql(variables, "CREATE UNLOGGED TABLE staging AS SELECT 7") == ""
+    stop_slowly(node, variables["DATABASE_URL"], Path(node.status()[0]["data_dir"]).parents[1])
+    node.up()
+    assert psql(variables, "TABLE staging", "DROP TABLE staging") == "7"
+
+
+def test_a_stalled_shutdown_is_aborted(node):
+    footprint = node.footprint()
+    with delayed_shutdown(node.variables()["DATABASE_URL"], pause_s=600):
+        node.command("down")
+    assert footprint.is_gone()
+    assert "shutdown makes no progress" in node.command("logs")
+
+
 def test_a_killed_postmaster_is_restarted(node, psql):
     variables = node.variables()
     footprint = node.footprint()
@@ -250,6 +268,7 @@ def test_no_statement_prevents_the_next_start(node, psql):
     assert psql(variables, "ALTER DATABASE postgres ALLOW_CONNECTIONS true", "ALTER DATABASE template1 RESET ALL") == ""
 
 
+@pytest.mark.rotating
 def test_a_copy_starts_with_its_own_password_and_leaves_the_original_alone(node, psql, tmp_path):
     variables = node.variables()
     original = node.footprint()
@@ -272,6 +291,7 @@ def test_a_copy_starts_with_its_own_password_and_leaves_the_original_alone(node,
     assert psql(variables, "SELECT 1") == "1"
 
 
+@pytest.mark.rotating
 def test_a_killed_test_process_leaves_nothing_and_a_damaged_cache_is_replaced(tmp_path, psql):
     program = (
         "import json, sys; from orrery.testing import Cluster; cluster = Cluster(['postgres']).__enter__(); "

@@ -16,6 +16,8 @@ EXCLUDED_CASES = ("9.*", "12.*", "13.*")
 """Slow cases, with thousands of large or compressed messages. `INCLUDED_CASES` still runs one of each kind."""
 INCLUDED_CASES = ("9.1.3", "12.1.1")
 
+pytestmark = pytest.mark.rotating
+
 
 def failures(address: str, folder: Path) -> dict[str, str]:
     """Runs the cases against `address`, and returns the outcome of each failed case."""

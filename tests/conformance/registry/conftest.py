@@ -14,7 +14,7 @@ from tests.conformance.registry.programs import Programs
 SERVICES = ("kv", "lock", "registry")
 PROCESSES = tuple(node.name for service in SERVICES for node in orrery_nodes(0, service))
 """Names of the cluster's processes."""
-SYSTEMS = ("consul", "orrery")
+SYSTEMS = (pytest.param("consul", marks=pytest.mark.rotating), "orrery")
 """The servers for the tests of keys and sessions. A test that also passes with Consul expects Consul's behavior."""
 
 

@@ -52,11 +52,12 @@ def compare(requests: Iterable[Request], consul: ConsulCluster, orrery: OrreryCl
         assert actual.unchanged_indexes == []
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [SEEDS[0], *(pytest.param(seed, marks=pytest.mark.rotating) for seed in SEEDS[1:])])
 def test_seeded_requests_get_equal_responses(seed: int, consul: ConsulCluster, served: OrreryCluster) -> None:
     compare(RequestGenerator(seed).requests(REQUESTS_PER_SEED), consul, served)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("name", REQUESTS)
 def test_unusual_request_gets_an_equal_response(name: str, consul: ConsulCluster, served: OrreryCluster) -> None:
     requests = (

@@ -21,6 +21,7 @@ def test_py_consul(address: str) -> None:
     assert results == dict.fromkeys(PY_CONSUL_CHECKS, "ok")
 
 
+@pytest.mark.rotating
 def test_consul_kv_exports_and_imports_a_tree(programs: Programs) -> None:
     programs.consul("kv", "put", "-flags=7", "cli/a", "1")
     programs.consul("kv", "put", "cli/b/c", "2")
@@ -41,13 +42,14 @@ def test_a_read_with_repeated_slashes_finds_the_key(address: str) -> None:
         assert response.read() == b"1"
 
 
+@pytest.mark.rotating
 def test_consul_kv_deletes_nothing_for_a_prefix_with_an_empty_segment(programs: Programs) -> None:
     programs.consul("kv", "put", "segments/a", "1")
     programs.run(programs.consul_program, "kv", "delete", "-recurse", "segments//")
     assert programs.consul("kv", "get", "segments/a") == "1\n"
 
 
-@pytest.mark.parametrize("limit", [1, 2], ids=["lock", "semaphore"])
+@pytest.mark.parametrize("limit", [1, pytest.param(2, marks=pytest.mark.rotating)], ids=["lock", "semaphore"])
 def test_consul_lock_limits_the_holders(programs: Programs, limit: int) -> None:
     script = "echo 1 >> changes; sleep 0.2; echo -1 >> changes"
     command = (programs.consul_program, "lock", f"-n={limit}", f"cli-lock-{limit}", script)

@@ -42,6 +42,7 @@ async def until(answer: Callable[[], Awaitable[Output]], holds: Callable[[Output
     return output
 
 
+@pytest.mark.rotating
 async def test_dns_tracks_instances_and_survives_kv_outage(running: OrreryCluster) -> None:
     """This is one test because each step depends on the cluster state that the previous one left."""
     servers = dns_addresses(running)

@@ -10,9 +10,9 @@ import urllib3
 from prometheus_client.parser import text_string_to_metric_families
 
 from cluster.deployment.topology import Node
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from cluster.spec import TOKEN_VARIABLE
 from orrery.console.access_control import KEY_HEADER
-from plugin.local.environment import CONSOLE_VARIABLE
 from services.postgres.server.installation import find_installation
 from tests.conformance.clusters import OrreryCluster, orrery_nodes, wait_for
 from tests.conformance.requests.calls import Call

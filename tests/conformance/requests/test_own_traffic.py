@@ -13,7 +13,7 @@ from tests.conformance.requests import calls
 from tests.conformance.requests.calls import session
 from tests.conformance.requests.cluster import WAIT_S, ObservedCluster
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.rotating, pytest.mark.timeout(600)]
 OWN_REQUESTS = {
     "the schedule appends a record": ("broker", "grpc", "Topics/Produce"),
     "the mirror reads the topic": ("broker", "kafka", "Fetch"),

@@ -57,6 +57,7 @@ def contents(folder: Path) -> dict[str, bytes]:
     return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
+@pytest.mark.rotating
 def test_aws_cli_with_tls(secure_objects: Variables, folder: Path, tmp_path: Path) -> None:
     aws = runner(str(PYTHON.with_name("aws")), **secure_objects)
     aws("s3", "mb", "s3://aws-cli")
@@ -105,6 +106,7 @@ def test_s3cmd(objects: Variables, folder: Path, tmp_path: Path) -> None:
     s3cmd("rb", "--recursive", "--force", bucket)
 
 
+@pytest.mark.rotating
 def test_restic_restores_after_drive_loss(folder: Path, tmp_path: Path) -> None:
     if shutil.which("restic") is None:
         pytest.skip("restic not found: apt-get install restic")

@@ -45,6 +45,7 @@ def test_boto3(check: str, boto3: dict[str, str]) -> None:
     assert boto3[check] == "ok"
 
 
+@pytest.mark.rotating("boto3 with TLS")
 @pytest.mark.parametrize("check", checks("boto3"))
 def test_boto3_with_tls(check: str, boto3_with_tls: dict[str, str]) -> None:
     """With TLS, boto3 sends chunked bodies with a trailing checksum."""

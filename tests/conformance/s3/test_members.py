@@ -13,7 +13,7 @@ from tests.conformance.s3.conftest import env_variables
 READ_S_MAX = 180
 """Seconds to read each object from each node. Their number grows with the time that the changes take."""
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.rotating, pytest.mark.timeout(300)]
 
 
 def test_objects_survive_adding_and_removing_nodes(tmp_path: Path) -> None:

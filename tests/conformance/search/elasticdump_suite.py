@@ -50,6 +50,7 @@ def address(request, tmp_path_factory):
             cluster = OrreryCluster(tmp_path_factory.mktemp("cluster"), services=request.param)
             url = json.loads(stack.enter_context(closing(cluster)).command("env", "--json"))["OPENSEARCH_URL"]
         own = url.removeprefix("http://")
+        call(own, "PUT", "/_cluster/settings", {"transient": {"action.destructive_requires_name": False}})
         stack.callback(call, own, "DELETE", "/dump-*")
         call(own, "PUT", "/dump-source", DEFINITION)
         actions = [{"index": {"_id": key, "routing": key[-1]}} for key in DOCUMENTS]

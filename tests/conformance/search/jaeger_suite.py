@@ -53,6 +53,7 @@ def query(tmp_path_factory):
             cluster = OrreryCluster(tmp_path_factory.mktemp("cluster"), services="elasticsearch")
             url = json.loads(stack.enter_context(closing(cluster)).command("env", "--json"))["OPENSEARCH_URL"]
         address = url.removeprefix("http://")
+        send(address, "PUT", "/_cluster/settings", b'{"transient": {"action.destructive_requires_name": false}}')
         stack.callback(send, address, "DELETE", "/jaeger-*")
         zipkin = f"127.0.0.1:{free_port()}"
         environment = stack.enter_context(pytest.MonkeyPatch.context())

@@ -1,20 +1,23 @@
 """Sends seeded random documents and searches to OpenSearch and to the engine, and compares the responses.
 
-`OPENSEARCH_PEER_URL` is the address of a disposable OpenSearch server. With `--recording FILE`, responses are read from
-the file, and only missing ones are requested. With `--url`, a running search service is compared instead of the engine.
+`OPENSEARCH_PEER_URL` is the address of a disposable OpenSearch server. With `--url`, a running search service is
+compared instead of the engine. `--record` starts the server of `make opensearch-peer`, and replaces CI's recording.
 """
 
 import argparse
 import asyncio
 import json
+import lzma
 import math
 import os
 import tempfile
 import urllib.error
 import urllib.request
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from bench.search.servers import opensearch
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from tests.unit.services.search.aggregation_generator import AggregationGenerator
@@ -24,6 +27,8 @@ from tests.unit.services.search.local_index import LocalIndex
 DOCUMENTS = 200
 MODES = ("scores", "pages", "totals", "aggregations")
 """What a seed compares: the scores, the sorted pages, the matches and totals after deletions, or aggregation trees."""
+RECORDING = Path(__file__).with_name("opensearch-responses.json.xz")
+RECORDED_REQUESTS = 200
 NON_ASCII = (  # noqa: SIM905
     "ÉCOLE école Straße STRAẞE İstanbul ISPARTA ΟΔΟΣ οδος Москва МОСКВА l’été e\u0301te\u0301 "
     "東京都 ひらがな カタカナ 한국어 العربية ٣٫١٤ हिन्दी naïve,Café É.U. año:NIÑO 1’000 fox—dog «tv» red\xa0blue "
@@ -42,17 +47,19 @@ def send(method: str, path: str, *lines: Any, server: str = "") -> Any:
         return json.load(error)
 
 
-def difference(ours: Any, theirs: Any, path: str = "") -> str | None:
-    """Returns the first difference between two JSON values. Floats may differ in their sixth digit."""
+def difference(ours: Any, theirs: Any, path: str = "", tolerance: float = 1e-5) -> str | None:
+    """Returns the first difference between two JSON values. `tolerance` is the relative one of floats."""
     if isinstance(theirs, dict) and theirs.get("meta") == {}:  # OpenSearch adds it when it rewrites a filter.
         theirs = {key: value for key, value in theirs.items() if key != "meta"}
     if isinstance(ours, dict) and isinstance(theirs, dict) and ours.keys() == theirs.keys():
-        return next(filter(None, (difference(ours[key], theirs[key], f"{path}.{key}") for key in ours)), None)
+        found = (difference(ours[key], theirs[key], f"{path}.{key}", tolerance) for key in ours)
+        return next(filter(None, found), None)
     if isinstance(ours, list) and isinstance(theirs, list) and len(ours) == len(theirs):
-        return next(filter(None, (difference(a, theirs[at], f"{path}[{at}]") for at, a in enumerate(ours))), None)
+        found = (difference(each, theirs[at], f"{path}[{at}]", tolerance) for at, each in enumerate(ours))
+        return next(filter(None, found), None)
     if (ours, theirs) == (None, "NaN"):  # The sample variance of one value.
         return None
-    if ours == theirs or (type(ours) is type(theirs) is float and math.isclose(ours, theirs, rel_tol=1e-5)):
+    if ours == theirs or (type(ours) is type(theirs) is float and math.isclose(ours, theirs, rel_tol=tolerance)):
         return None
     return f"{path}: {str(ours)[:200]} here, {str(theirs)[:200]} in OpenSearch"
 
@@ -137,14 +144,38 @@ async def compare(indexes: TantivyIndexes, seed: int, count: int, recording: dic
         index = await LocalIndex(indexes, name, generator.index()).load(documents)
         await index.delete(deleted)
         responses = [await search_engine(index, request) for request in requests]
+    tolerance = 1e-4 if mode == "scores" else 1e-5  # The engine rounds the average length of a field.
     failures = 0
     for request, ours, theirs in zip(requests, responses, recording[key], strict=True):
         if "array_index_out_of_bounds_exception" in str(theirs.get("error")):  # A bug of its empty `geo_bounds`.
             print(f"OpenSearch failed, so the response is not compared\n    {json.dumps(request)}")
-        elif found := difference(comparable(request, ours, mode), comparable(request, theirs, mode)):
+        elif found := difference(comparable(request, ours, mode), comparable(request, theirs, mode), "", tolerance):
             failures += 1
             print(f"{found}\n    {json.dumps(request)}")
     print(f"seed {seed}: {failures} of {len(requests)} responses differ")
+    return failures
+
+
+def load_recording() -> dict[str, Any]:
+    return dict(json.loads(lzma.decompress(RECORDING.read_bytes())))
+
+
+def compare_seeds(seeds: int, count: int, recording: dict[str, Any], url: str) -> int:
+    """Returns the number of differing responses, and adds OpenSearch's responses to `recording`."""
+    with (
+        tempfile.TemporaryDirectory() as root,
+        closing(TantivyIndexes(lambda directory: f"{root}/{directory}")) as indexes,
+    ):
+        return sum(asyncio.run(compare(indexes, seed, count, recording, url)) for seed in range(seeds))
+
+
+def record() -> int:
+    """Replaces the recording, and returns the number of differing responses."""
+    recording: dict[str, Any] = {}
+    with opensearch() as server:
+        os.environ["OPENSEARCH_PEER_URL"] = f"http://{server.address}"
+        failures = compare_seeds(len(MODES), RECORDED_REQUESTS, recording, url="")
+    RECORDING.write_bytes(lzma.compress(json.dumps(recording).encode()))
     return failures
 
 
@@ -152,26 +183,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=len(MODES))
     parser.add_argument("--requests", type=int, default=500)
-    parser.add_argument("--recording", type=Path)
+    parser.add_argument("--record", action="store_true")
     parser.add_argument("--url", default="", help="the address of a search service")
     arguments = parser.parse_args()
-    if not arguments.recording and "OPENSEARCH_PEER_URL" not in os.environ:
+    if arguments.record:
+        return int(record() > 0)
+    if "OPENSEARCH_PEER_URL" not in os.environ:
         parser.error("set OPENSEARCH_PEER_URL to the address of a disposable OpenSearch server")
-    recording = (
-        json.loads(arguments.recording.read_text()) if arguments.recording and arguments.recording.exists() else {}
-    )
-    with tempfile.TemporaryDirectory() as root:
-        indexes = TantivyIndexes(lambda directory: f"{root}/{directory}")
-        try:
-            failures = [
-                asyncio.run(compare(indexes, seed, arguments.requests, recording, arguments.url))
-                for seed in range(arguments.seeds)
-            ]
-        finally:
-            indexes.close()
-            if arguments.recording:
-                arguments.recording.write_text(json.dumps(recording))
-    return int(any(failures))
+    return int(compare_seeds(arguments.seeds, arguments.requests, {}, arguments.url) > 0)
 
 
 if __name__ == "__main__":

@@ -34,6 +34,7 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, 
         }
 
 
+@pytest.mark.rotating("systems page")
 @pytest.mark.parametrize("command", COMMANDS)
 def test_command_succeeds_and_prints_output(command: str, environment: dict[str, str]) -> None:
     with subprocess.Popen(

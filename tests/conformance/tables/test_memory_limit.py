@@ -20,6 +20,8 @@ OPTIONS = (
     *("--set", f"tables.worker_memory_bytes_max={LIMIT_MIB << 20}"),
 )
 
+pytestmark = pytest.mark.rotating
+
 
 @pytest.mark.timeout(900)
 def test_a_table_that_exceeds_the_limit_affects_no_other(tmp_path, monkeypatch):

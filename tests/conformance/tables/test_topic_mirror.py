@@ -16,6 +16,8 @@ from runtime.real import SystemClock
 from services.tables.client.catalog import CatalogClient
 from services.tables.maintenance.run import maintain
 from services.tables.mirror import topics
+from services.tables.mirror.definition import MirrorFailed
+from services.tables.mirror.tails import TailCollector, verify_tails
 from services.tables.operations.table_commands import local_connection
 from services.tables.operations.views import TableContentsView
 from tests.conformance.clusters import wait_for
@@ -78,6 +80,7 @@ def test_committed_records_reach_a_query_and_the_console(tables_cluster, tables_
     assert page.details.rows[0][:4] == ["id", "1", "1", "2"]
 
 
+@pytest.mark.rotating
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads the peak memory from /proc")
 @pytest.mark.parametrize("part", ["value", "header"])
 def test_compressed_records_are_read_in_small_steps(tables_cluster, tables_dir, part):
@@ -116,3 +119,27 @@ def test_a_reader_passes_an_aborted_transaction_that_outlasts_its_patience(table
         return values == [b"kept"]
 
     wait_for("the committed record is read", read_values, 120)
+
+
+def test_a_tail_accepts_only_the_records_that_it_was_collected_from(tables_cluster, tables_dir):
+    settings = mirrors.kafka_settings(tables_cluster)
+    producer = mirrors.transactional_producer(settings, "tails")
+    for topic in ("original", "restored"):
+        mirrors.create_topic(settings, topic, 1)
+    mirrors.run_transaction(producer, "original", [(0, b"a"), (0, b"b")], commit=True)
+    mirrors.run_transaction(producer, "restored", [(0, b"a"), (0, b"c")], commit=True)
+    reader = topics.TopicReader(local_connection(str(tables_dir)), SystemClock())
+    reader.set_brokers(settings["bootstrap.servers"].split(","))
+    for topic in ("original", "restored"):
+        wait_for("the transaction is committed", lambda topic=topic: reader.describe(topic).latest[0] == 3, 120)
+    state = reader.describe("original")
+    offsets = {0: 0}
+    collector = TailCollector()
+    for records in reader.read("original", state, offsets, is_patient=True):
+        collector.add(records)
+    tails = collector.tails(offsets)
+    mirrors.run_transaction(producer, "original", [(0, b"later")], commit=True)
+    verify_tails(reader, "original", reader.describe("original"), tails, [0])
+    with pytest.raises(MirrorFailed, match="as after a restore"):
+        verify_tails(reader, "restored", reader.describe("restored"), tails, [0])
+    reader.close_consumer()

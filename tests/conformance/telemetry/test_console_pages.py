@@ -25,7 +25,11 @@ from tests.unit.free_ports import free_block
 from tests.unit.orrery.console.browser import CHROMIUM, Browser, browser
 from tests.waiting import until
 
-pytestmark = [pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed"), pytest.mark.timeout(300)]
+pytestmark = [
+    pytest.mark.rotating,
+    pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed"),
+    pytest.mark.timeout(300),
+]
 
 CHECKOUT, MALFORMED, LIVE, FAILOVER = (digit * 32 for digit in "abcd")
 
@@ -273,6 +277,7 @@ def test_console_serves_only_declared_files_and_read_paths(cluster: Telemetry) -
         assert status(f"pages/{path}") == 404
 
 
+@pytest.mark.rotating
 async def test_chart_marks_faults_and_pages_survive_them(cluster: Telemetry, tab: TelemetryTab) -> None:
     await tab.open("metrics", expr="max by (q) (last_over_time(queue_depth[1h]))", range="300")
     await tab.expect(".legend td:last-child", "42", "42")

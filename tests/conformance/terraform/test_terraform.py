@@ -24,6 +24,8 @@ SLOW_MODULES = {"sqs"}
 PROVIDER = "plugins/*/hashicorp/aws/*/*/terraform-provider-aws*"
 """The provider's path in a conda environment."""
 
+pytestmark = pytest.mark.rotating
+
 
 class OpenTofu:
     """Runs OpenTofu on a configuration that consists of modules."""

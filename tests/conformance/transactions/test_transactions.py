@@ -63,6 +63,7 @@ def test_clients(check: str, results: dict[str, str]) -> None:
     assert results[check] == "ok"
 
 
+@pytest.mark.rotating
 def test_transactions_stay_atomic_under_broker_kills(brokers: OrreryCluster) -> None:
     with start("ordeal.py", brokers) as workload:
         for node in ("broker-1", "broker-2", "broker-3"):

@@ -156,7 +156,7 @@ def follow_first_project(shell: Shell) -> None:
     before, addition, after = re.split(r"```toml\n(.*?)```", page, flags=re.DOTALL)
     follow_steps(shell, before)
     project = Path(shell.environment["PWD"], "orrery.toml")
-    # The page gives this advice for a machine on which a standard port is in use.
+    # The cluster must not take the machine's standard ports from other programs.
     edited = project.read_text().replace('ports = "standard"', 'ports = "auto"')
     project.write_text(f"{edited}\n{addition}")
     output = follow_steps(shell, after)

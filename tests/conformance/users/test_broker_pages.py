@@ -2,7 +2,7 @@
 
 import urllib3
 
-from plugin.local.environment import CONSOLE_VARIABLE
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from tests.conformance.clusters import wait_for
 
 
@@ -16,7 +16,9 @@ def test_calls_have_the_grants_of_the_user(users_cluster, users_env, add_user):
     url = users_env[CONSOLE_VARIABLE].partition("/#")[0]
 
     def log_in():
-        return urllib3.request("POST", f"{url}/api/login", headers=urllib3.make_headers(basic_auth=f"pages:{password}"))
+        return urllib3.request(
+            "POST", f"{url}/api/login", headers=urllib3.make_headers(basic_auth=f"pages:{password}"), timeout=60
+        )
 
     wait_for("the login succeeds", lambda: log_in().status == 200, 60)
     login = log_in()

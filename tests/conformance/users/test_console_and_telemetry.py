@@ -7,9 +7,9 @@ from urllib.parse import unquote
 
 import urllib3
 
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from cluster.spec import TOKEN_VARIABLE
 from cluster.users.replica import FILE
-from plugin.local.environment import CONSOLE_VARIABLE
 from tests.conformance.clusters import OrreryCluster, wait_for
 from tests.conformance.users.conftest import AddUser
 
@@ -24,8 +24,8 @@ def status(url: str, token: str = "", method: str = "GET") -> int:
 
 def test_console_follows_grants(users_cluster: OrreryCluster, users_env: dict[str, str], add_user: AddUser) -> None:
     url = users_env[CONSOLE_VARIABLE].partition("#")[0].rstrip("/")
-    password = add_user("console-ann", "console read,write", "kv read")["password"]
-    assert status(f"{url}/api/picture") == status(f"{url}/api/views/kv/0") == 401
+    password = add_user("console-ann", "console read,write", "lock read")["password"]
+    assert status(f"{url}/api/picture") == status(f"{url}/api/views/lock/0") == 401
     cookie: dict[str, str] = {}
 
     def log_in() -> bool:
@@ -35,8 +35,8 @@ def test_console_follows_grants(users_cluster: OrreryCluster, users_env: dict[st
 
     wait_for("the login succeeds", log_in, WAIT_S)
     assert b'data-user="console-ann" data-roles="read write"' in send("GET", url, headers=cookie).data
-    wait_for("the view loads", lambda: send("GET", f"{url}/api/views/kv/0", headers=cookie).status == 200, WAIT_S)
-    for path in ("views/broker/0", "views/objects/1", "logs/kv-1", "services/telemetry/api/v1/query"):
+    wait_for("the view loads", lambda: send("GET", f"{url}/api/views/lock/0", headers=cookie).status == 200, WAIT_S)
+    for path in ("views/registry/0", "views/objects/0", "logs/kv-1", "services/telemetry/api/v1/query"):
         assert send("GET", f"{url}/api/{path}", headers=cookie).status == 403, path
     assert send("POST", f"{url}/api/actions", json={"command": "heal"}, headers=cookie).status == 403
     users_cluster.command("users", "passwd", "console-ann")

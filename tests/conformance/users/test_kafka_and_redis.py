@@ -45,6 +45,7 @@ def test_kcat(users_cluster: OrreryCluster, password: str) -> None:
     assert "streams-a" in users_cluster.command("broker", "topic", "list")
 
 
+@pytest.mark.rotating
 @pytest.mark.timeout(BUILD_S_MAX + 120)
 def test_java_client(users_cluster: OrreryCluster, add_user: AddUser) -> None:
     command = [*session("java")[:-1], str(Path(__file__).with_name("KafkaLogin.java"))]

@@ -52,6 +52,7 @@ def partition_leader(cluster: OrreryCluster, kcat: list[str]) -> str:
     return f"broker-{cluster.broker_addresses.index(addresses[0]) + 1}"
 
 
+@pytest.mark.rotating
 @pytest.mark.timeout(BUILD_S_MAX + 600)
 def test_clients_keep_their_grants_when_leaders_are_killed(
     users_cluster: OrreryCluster, users_env: dict[str, str], add_user: AddUser

@@ -3,7 +3,6 @@
 import asyncio
 from unittest.mock import AsyncMock, patch
 
-import grpc
 import pytest
 
 from cluster.deployment.catalog import SERVICES
@@ -13,7 +12,7 @@ from cluster.raft.driver import RaftHost
 from cluster.raft.driver.startup import MOVED_HERE
 from cluster.replica import ReplicaError, range_shards
 from cluster.replica.member_table import Placement
-from cluster.replica.shard_router import RESPONSIVE_S, ShardReply, ShardRouter
+from cluster.replica.shard_router import ShardRouter
 from cluster.replica.shards import ShardSet
 from cluster.service.member_reconciler import MemberReconciler
 from cluster.service.member_service import MemberTableReconciler
@@ -214,6 +213,7 @@ def test_a_race_with_a_move_is_harmless(race):
     simulate(race)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("safeguard", SAFEGUARDS)
 def test_removing_a_safeguard_is_detected(safeguard):
     race, remove = SAFEGUARDS[safeguard]
@@ -235,7 +235,7 @@ def test_a_request_for_a_shard_that_has_split_reaches_the_child():
 
 
 async def write_until_probed(cluster, node):
-    """Writes once to learn the shard's leader, and once to learn whether that accepts batches."""
+    """Writes once to learn the shard's leader, and once to probe it."""
     await cluster.write(node)
     await cluster.write(node)
 
@@ -247,14 +247,10 @@ def append_all(values, key=KEY, **options):
     )
 
 
-@pytest.mark.parametrize("is_old", [False, True], ids=["this release", "release 0.5"])
-def test_concurrent_commands_share_one_rpc_if_the_member_accepts_batches(is_old):
+def test_concurrent_commands_share_one_rpc():
     sizes = []
-    serve = ShardRouter._serve
     serve_batch = ShardRouter._serve_batch
-
-    async def serve_as_release(router, call, context):
-        return ShardReply() if is_old and call.action == "probe" else await serve(router, call, context)
+    serve_batch = ShardRouter._serve_batch
 
     async def record_batch(router, calls, context):
         sizes.append(len(calls))
@@ -267,37 +263,9 @@ def test_concurrent_commands_share_one_rpc_if_the_member_accepts_batches(is_old)
         cluster.written += [value for _, value in sorted(zip(indexes, range(3, 13), strict=True))]
         await cluster.audit(6, 1)
 
-    with patch.multiple(ShardRouter, _serve=serve_as_release, _serve_batch=record_batch):
+    with patch.object(ShardRouter, "_serve_batch", record_batch):
         simulate(scenario)
-    assert sizes == ([] if is_old else [10])
-
-
-def test_a_member_that_has_restarted_with_release_0_5_gets_no_batch():
-    old_members = set()
-    serve = ShardRouter._serve
-    serve_batch = ShardRouter._serve_batch
-
-    async def serve_as_release(router, call, context):
-        is_old_probe = router._member_id in old_members and call.action == "probe"
-        return ShardReply() if is_old_probe else await serve(router, call, context)
-
-    async def serve_batch_as_release(router, calls, context):
-        if router._member_id in old_members:
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "unknown method")
-        async for replies in serve_batch(router, calls, context):
-            yield replies
-
-    async def scenario(cluster):
-        await write_until_probed(cluster, 6)
-        old_members.add(cluster.id(1))
-        await asyncio.sleep(2 * RESPONSIVE_S)
-        indexes = await cluster.run(6, append_all([3, 4]))
-        assert [type(index) for index in indexes] == [int, int]
-        cluster.written += [value for _, value in sorted(zip(indexes, [3, 4], strict=True))]
-        await cluster.audit(6, 1)
-
-    with patch.multiple(ShardRouter, _serve=serve_as_release, _serve_batch=serve_batch_as_release):
-        simulate(scenario)
+    assert sizes == [10]
 
 
 def test_a_shard_without_a_quorum_does_not_delay_the_other_commands_of_an_rpc():

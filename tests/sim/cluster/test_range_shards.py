@@ -337,6 +337,7 @@ MUTATION_SEEDS = range(1, 13)
 """The seeds of which one must detect a mutation. Unrelated changes alter every run."""
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_mutation_is_detected(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     owner, attribute, replacement, scenario = MUTATIONS[name]
@@ -415,7 +416,7 @@ def test_backup_during_splits(splits_first: bool, monkeypatch: pytest.MonkeyPatc
 
 
 def test_documented_example(monkeypatch: pytest.MonkeyPatch) -> None:
-    page = (Path(__file__).parents[3] / "docs/adding-a-service.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/service-state.md").read_text()
     code = page[page.index("    class Votes(RangeState)") :].partition("\n|")[0]
     names = {kind.__name__: kind for kind in (Command, Query, RangeState, ShardedService, TaskScope)}
     exec(textwrap.dedent(code), names)

@@ -7,7 +7,6 @@ import asyncio
 from contextlib import nullcontext
 from itertools import cycle
 
-import grpc
 import pytest
 
 from cluster.deployment.catalog import import_service_module
@@ -129,17 +128,6 @@ def test_a_damaged_segment_is_backed_up_from_another_broker(monkeypatch):
 def test_a_backup_fails_if_brokers_ignore_the_hold(monkeypatch, brokers_ignore_the_hold):
     monkeypatch.setattr("services.broker.operations.backup.ATTEMPTS_MAX", 1)
     assert_detects(check_backup(monkeypatch, "broker", ["broker"]), "keeps ending transactions or moving messages")
-
-
-def test_brokers_of_an_earlier_release_lose_moving_messages_with_a_warning(
-    monkeypatch, brokers_ignore_the_hold, capsys
-):
-    async def unimplemented(server, request, context):
-        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "unknown method")
-
-    monkeypatch.setattr(SegmentServer, "ReadTransferMarker", unimplemented)
-    assert_detects(check_backup(monkeypatch, "broker", ["broker"]), "acknowledged writes are missing")
-    assert "upgrade the brokers" in capsys.readouterr().err
 
 
 def test_the_hold_ends_if_the_backup_process_dies():

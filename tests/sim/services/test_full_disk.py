@@ -34,6 +34,7 @@ from services.cache.protocol.client import Client
 from services.cache.protocol.client import NoReply as Silence
 from services.kv.simulation.cluster import connect
 from services.objects.xml_documents import parse
+from services.registry.simulation.consul_client import ConsulClient
 from tests.sim.services.objects.test_lifecycle import SETTINGS, request_until_success, s3_request
 
 ClientCall = Callable[[], Awaitable[str]]
@@ -183,6 +184,46 @@ def test_kv_alarm_names_the_member_with_full_disk() -> None:
     run(1, scenario, options=SwarmOptions())
 
 
+def test_consul_keys() -> None:
+    async def scenario(world: World) -> None:
+        settings = {"kv": {"disk.kept_free_share": RESERVED_SHARE}}
+        cluster = SimCluster(world, {"kv": 3, "registry": 1}, ["client"], settings)
+        cluster.boot_all()
+        disks = [world.host(f"kv-{number}").disk for number in (1, 2, 3)]
+
+        async def main(runtime: Runtime) -> None:
+            consul = ConsulClient(runtime.net, "registry-1:8500", WITHIN_S)
+
+            async def error_of(method: str, path: str, body: object = b"") -> str:
+                reply = await consul.call(method, path, body)
+                return "" if reply.status == 200 else reply.body.decode()
+
+            def write() -> Awaitable[str]:
+                return error_of("PUT", "kv/new", runtime.random.bytes(8))
+
+            await asyncio.sleep(5)
+            await retry_until_result(write, "")
+            session = await consul.call("PUT", "session/create")
+            session_id = session.json["ID"]
+            assert await error_of("PUT", f"kv/old?acquire={session_id}") == ""
+            for disk in disks:
+                disk.capacity_bytes = 15 * disk.used_bytes
+            await retry_until_result(write, "the disk is full")
+            *rejections, deletion = await asyncio.gather(write(), write(), error_of("DELETE", "kv/new"))
+            assert all("the disk is full" in rejection for rejection in rejections)
+            assert deletion == ""
+            assert await error_of("PUT", f"kv/old?release={session_id}") == ""
+            assert await error_of("PUT", "agent/service/register", {"Name": "web"}) == ""
+            for disk in disks:
+                disk.capacity_bytes = None
+            await retry_until_result(write, "")
+            consul.close()
+
+        await cluster.clients[0].boot(main)
+
+    run(1, scenario, options=SwarmOptions())
+
+
 def test_objects() -> None:
     async def calls(runtime: Runtime, name: str) -> Calls:
         await request_until_success(runtime, name, "PUT", "/bucket")
@@ -233,8 +274,6 @@ def test_broker() -> None:
 
 
 def test_cache() -> None:
-    """The keys are in memory, so only the primary needs free disk space."""
-
     async def scenario(world: World) -> None:
         cluster = SimCluster(world, {"cache": 3}, ["client"], {"cache": {"disk.kept_free_share": RESERVED_SHARE}})
         cluster.boot_all()
@@ -256,6 +295,19 @@ def test_cache() -> None:
 
             await retry_until_result(partial(write, "cache-1"), "")
             await fill_leader_disk(cluster, write_with_retry)
+
+            async def error_of(*command: str) -> str:
+                try:
+                    client = await Client.connect(runtime, cluster.address("cache-1"))
+                    reply = await client.execute(command, within_s=2)
+                except (OSError, Silence) as error:
+                    return str(error)
+                return "" if reply in (b"OK", b"v", 0, 1) else str(reply)
+
+            script = "EVAL", "return redis.call('SET', 'k', 'v')", "0"
+            for write_command in ("SET", "k", "v"), script:
+                commands = write_command, ("GET", "k"), ("DEL", "old")
+                await fill_majority_disks(cluster, Calls(*(partial(error_of, *each) for each in commands)), "MISCONF")
 
         await cluster.clients[0].boot(main)
 

@@ -5,7 +5,7 @@
 It listens on its client, peer and admin ports, serves `/readyz` and `/info`, and exits on SIGTERM. Its
 behavior is read at startup from `mood-<node>` in the cluster directory: `crash` prints two lines and exits with 3;
 `unready` always reports no leader; `stubborn` ignores SIGTERM; `early` sets its clock an hour ahead.
-`slow` reports progress for five seconds before it is ready, and `looping` repeats a step forever.
+`slow` reports progress for five seconds before it is ready, and `looping` repeats a step forever. `old` is 0.5.
 
 A fake registry serves `/v1/health/service/NAME` from `health-NAME.json` in the same directory, or 503 if that is
 missing. It reports the time since its last contact with kv from `kv-silence-ms`.
@@ -74,6 +74,8 @@ def admin_response(node: str, mood: str, path: str) -> Response:
     if path == "/info":
         role = "leader" if node == "kv-1" else "follower"
         replicas = ', "replicas": ["kv-1", "kv-2", "kv-3", "kv-4"]' if mood == "degraded" else ""
+        if mood == "old":
+            return 200, headers, json.dumps({"node": node, "role": role, "version": "0.5.0"})
         if mood == "placed":
             shard = {"group": 2, "nodes": [node], "unavailable": [], "missing": 0, "leader": node, "size_bytes": 2000}
             shard |= {"moving_to": "kv-2", "moving_from": [node], "declined": ""}

@@ -191,24 +191,10 @@ def test_a_file_that_cannot_be_written_is_reported_in_one_line(cluster, capsys, 
     assert capsys.readouterr().err == f"orrery: cannot use {cluster.directory.lock_file}: Read-only file system\n"
 
 
-def test_env_warns_when_s3_clients_would_use_another_store(cluster, capsys, monkeypatch):
+def test_env_replaces_the_endpoint_of_another_store(cluster, capsys, monkeypatch):
     assert cluster.up("--services", "objects", "--profile", "small") == 0
     capsys.readouterr()
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:1")
-    assert cluster.run("env") == 0
-    assert "run `unset AWS_ENDPOINT_URL_S3`" in capsys.readouterr().err
-
-
-@pytest.mark.parametrize(
-    ("short", "full"),
-    [
-        ("run --t 30 -- true", "run --timeout 30 -- true"),
-        ("run --t=30 true --t", "run --timeout=30 true --t"),
-        ("run --te a -- true", "run --test a -- true"),
-        ("up --po 3000 --de", "up --port-base 3000 --detach"),
-        ("up --por 3000", "up --port-base 3000"),
-        ("up --port 3000 --ports auto", "up --port-base 3000 --ports auto"),
-    ],
-)
-def test_the_abbreviations_of_earlier_releases_keep_their_meaning(short, full):
-    assert command_parser().parse_args(short.split()) == command_parser().parse_args(full.split())
+    assert cluster.run("env", "--json") == 0
+    variables = json.loads(capsys.readouterr().out)
+    assert variables["AWS_ENDPOINT_URL_S3"] == variables["AWS_ENDPOINT_URL"]

@@ -136,7 +136,7 @@ def test_status_reports_lost_quorum(cluster: Cluster, capsys: Capture) -> None:
     assert "kv has no leader now" in capsys.readouterr().out
     assert cluster.run("down") == 0
     capsys.readouterr()
-    assert cluster.run("status") == 0
+    assert cluster.run("status") == 1
     assert "no majority" not in capsys.readouterr().out, "nobody misses it when all were stopped"
 
 
@@ -271,11 +271,12 @@ def test_env_prints_client_variables(cluster: Cluster, capsys: Capture) -> None:
     console = f"http://127.0.0.1:{cluster.base + CONSOLE_PORT}/#{cluster.directory.console_edit_key.read_text()}"
     token = read_cluster_token(str(cluster.directory.membership_keys), FAULTS)
     expected = (
+        f"export ORRERY_HOST=127.0.0.1\nexport ORRERY_ETCD_PORT={cluster.base}\n"
         f"export ETCDCTL_API=3\nexport ETCDCTL_ENDPOINTS={endpoints}\n"
         f"export ORRERY_FAULTS_URL=http://127.0.0.1:{cluster.base + SHARED_ADMIN_PORT}/faults\n"
         f"export ORRERY_FAULTS_TOKEN={token}\nexport ORRERY_CONSOLE_URL={console}"
     )
-    assert capsys.readouterr().out == expected
+    assert capsys.readouterr().out.partition("export _ORRERY_EXPORTED=")[0] == expected
 
 
 def test_reset_needs_confirmation_and_keeps_foreign_files(cluster: Cluster, capsys: Capture) -> None:

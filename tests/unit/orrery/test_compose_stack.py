@@ -24,11 +24,20 @@ def bind(source, target):
     return {"type": "bind", "source": source, "target": target}
 
 
+def copy(target):
+    return {"type": "volume", "source": "orrery-copy-1", "target": target, "volume": {"nocopy": True}}
+
+
 def development():
     return {
         "name": "shop",
         "services": {
-            "orrery": {"volumes": [], "networks": {"back": {"aliases": ["db"]}}, "ports": [{"published": "5432"}]},
+            "orrery": {
+                "image": "orrery",
+                "volumes": [],
+                "networks": {"back": {"aliases": ["db"]}},
+                "ports": [{"published": "5432"}],
+            },
             "mysql": {
                 "container_name": "mysql",
                 "volumes": [bind("/shop/mysql", "/var/lib/mysql"), bind("/shop/log", "/var/log/mysql")],
@@ -95,7 +104,7 @@ def test_explore_rejects_what_a_container_cannot_do(options, message, capsys):
 
 def test_an_exploration_shares_no_volume_network_or_port():
     project = isolate_project(development(), "shop-explore", "app")
-    assert project["volumes"] == {"uploads": {}, "shared": {}}
+    assert project["volumes"] == {"uploads": {}, "shared": {}, "orrery-copy-1": {}}
     assert project["networks"] == {"back": {}, "front": {}}
     assert "ports" not in project["services"]["orrery"]
     assert project["services"]["mysql"] == {
@@ -106,10 +115,10 @@ def test_an_exploration_shares_no_volume_network_or_port():
         "networks": {"back": {"aliases": ["mysql"]}},
     }
     assert project["services"]["app"]["image"] == "shop-app"
-    assert project["services"]["app"]["volumes"] == [bind("/shop", "/app")]
+    assert project["services"]["app"]["volumes"] == [copy("/app")]
 
 
-def test_only_the_applications_source_code_stays_writable():
+def test_the_tests_write_only_to_a_copy_of_the_source_code():
     project = development()
     source = bind(str(Path.cwd()), "/data")
     Path("shop.db").touch()
@@ -119,8 +128,13 @@ def test_only_the_applications_source_code_stays_writable():
     project["services"]["built"] = {"build": {}, "volumes": [source, storage]}
     services = isolate_project(project, "shop-explore", "app")["services"]
     empty = {"type": "volume", "target": "/app/data"}
-    assert services["app"]["volumes"] == [source, database | {"read_only": True}, empty]
-    assert services["built"]["volumes"] == [source, storage | {"read_only": True}]
+    assert services["app"]["volumes"] == [copy("/data"), database | {"read_only": True}, empty]
+    assert services["built"]["volumes"] == [copy("/data"), storage | {"read_only": True}]
+    for name in ("app", "built"):
+        assert services[name]["depends_on"] == {"orrery-copy": {"condition": "service_completed_successfully"}}
+    original, volume = services["orrery-copy"]["volumes"]
+    assert (original["source"], original["read_only"]) == (source["source"], True)
+    assert volume["source"] == "orrery-copy-1"
 
 
 def test_a_remaining_service_keeps_its_host_names():

@@ -11,6 +11,8 @@ from cluster.aws.endpoint import BODY_BYTES_MAX as AWS_BODY_BYTES_MAX
 from cluster.membership.config import MembershipOptions
 from cluster.membership.core.wire import STATE_BYTES_MAX
 from cluster.service.json_api import http_limits_for_json
+from cluster.stream import codec_port
+from cluster.stream import connection as codec_connection
 from cluster.telemetry.admin import LIMITS as ADMIN
 from net.http import HttpLimits
 from net.http.body import PROGRESS_BYTES_MIN
@@ -21,13 +23,11 @@ from net.rpc.grpc.server.connection import HTTP_SLOTS_DIVISOR
 from net.rpc.grpc.server.partial_requests import BYTES_MAX, RECEIVE_S_MAX
 from net.security.authenticated_net import HANDSHAKE_S_MAX, PENDING_HANDSHAKES_MAX
 from orrery.console.server import LIMITS as CONSOLE
-from services.broker.api import connection as kafka
 from services.broker.api import dispatch as kafka_dispatch
-from services.broker.api import port as kafka_port
 from services.broker.api.sqs.port import LIMITS as SQS
 from services.broker.config import BrokerSection
-from services.cache.client_limits import UNREAD_BYTES_MAX
 from services.cache.protocol.reader import COMMAND_BYTES_MAX
+from services.cache.server.client_limits import UNREAD_BYTES_MAX
 from services.cache.settings import SETTINGS as CACHE
 from services.documents.api.dynamodb import LIMITS as DYNAMODB
 from services.documents.main import ADMIN_MESSAGE_BYTES_MAX
@@ -105,8 +105,8 @@ LIMITS: dict[str, list[float]] = {
     "registry: DNS over UDP": [QUERY_BYTES_MAX],
     "broker: SQS": aws(SQS, SQS.body_bytes_max, AWS_BODY_BYTES_MAX, SQS.receive_s_max),
     "broker: Kafka's protocol": [
-        *(BROKER.request_bytes_max, kafka_dispatch.OTHER_REQUEST_BYTES_MAX, kafka_port.REQUEST_S_MAX),
-        *(BROKER.connections_idle_s_max, kafka.WRITE_BUFFER_BYTES),
+        *(BROKER.request_bytes_max, kafka_dispatch.OTHER_REQUEST_BYTES_MAX, codec_port.REQUEST_S_MAX),
+        *(BROKER.connections_idle_s_max, codec_connection.WRITE_BUFFER_BYTES),
     ],
     "objects: S3's protocol": aws(S3, UPLOAD_BYTES_MAX, S3.receive_s_max, PROGRESS_BYTES_MIN),
     "cache: Redis's protocol": [

@@ -37,7 +37,6 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
 
 def test_add_member_and_remove_initial_member(cluster: Cluster, capsys: Capture, asked: list[tuple[str, str]]) -> None:
     assert cluster.up() == 0
-    assert not {"member_ids", "left"} & json.loads(cluster.directory.state_file.read_text()).keys()
     assert cluster.run("add", "kv") == 0
     assert cluster.run("remove", "kv-1") == 0
     assert asked == [("kv-4", f"127.0.0.1:{cluster.base + 31}"), ("kv-1", "")]

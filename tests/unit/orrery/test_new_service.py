@@ -1,4 +1,4 @@
-"""The example in docs/adding-a-service.md is a complete service, and the versions in earlier releases still work."""
+"""The example in docs/adding-a-service.md is a complete service."""
 
 import asyncio
 import os
@@ -47,19 +47,15 @@ from tests.unit.free_ports import free_port
 from tests.waiting import until
 from tools import proto
 
-PAGES = {
-    "current": Path(__file__).parents[3] / "docs/adding-a-service.md",
-    "released": Path(__file__).with_name("released_service.txt"),
-    "dcfef0c4": Path(__file__).with_name("released_service_dcfef0c4.txt"),
-}
+PAGE = Path(__file__).parents[3] / "docs/adding-a-service.md"
 FILE = re.compile(r"^`([\w/]+\.(?:py|proto))`\n\n((?: {4}.*\n|\n)+)", re.MULTILINE)
 """Matches a file's path and its indented content."""
 
 
-@pytest.fixture(autouse=True, scope="module", params=PAGES)
-def files(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
+@pytest.fixture(autouse=True, scope="module")
+def files(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
     """Makes the example's files importable, adds the service to the catalog, and yields the files by path."""
-    page = PAGES[request.param].read_text()
+    page = PAGE.read_text()
     files = {name: textwrap.dedent(code).strip() + "\n" for name, code in FILE.findall(page)}
     root = tmp_path_factory.mktemp("seats")
     for name, code in files.items():

@@ -117,3 +117,18 @@ def test_application_file_with_one_of_the_names_prevents_a_new_cluster(tmp_path,
     assert find_conflicts(tmp_path / "shared") == [tmp_path / "shared" / name]
     hide_from_git(tmp_path / "shared")  # After this step of a failed start, the files are Orrery's.
     assert find_conflicts(tmp_path / "shared") == []
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_start_makes_existing_data_and_logs_private(cluster, is_shared):
+    assert cluster.up("--profile", "small") == cluster.run("down") == 0
+    files = [cluster.directory.data_path("kv-1"), cluster.directory.log_path("kv-1")]
+    directories = [path.parent for path in files]
+    for path in (*files, *directories):
+        path.chmod(0o755)
+    if is_shared:
+        for directory in directories:
+            (directory / "mine.txt").touch()
+    assert cluster.up() == 0
+    assert {path.stat().st_mode & 0o77 for path in (files if is_shared else directories)} == {0}
+    assert all(directory.stat().st_mode & 0o77 for directory in directories) == is_shared

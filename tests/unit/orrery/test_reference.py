@@ -60,7 +60,7 @@ def test_config_for_one_service_imports_no_others() -> None:
     assert [row["key"] for row in json.loads(output) if row["variable"] == "ORRERY_LOCK__DRAIN_MS"] == ["lock.drain_ms"]
     assert {row["service"] for row in json.loads(output)} == {"lock"}
     loaded = {name for name in modules.split() if name.startswith("services.") and name.count(".") > 1}
-    others = {name for name in loaded if name.split(".")[1] not in ("lock", "deployment")}
+    others = {name for name in loaded if name.split(".")[1] != "lock"}
     assert all(name.endswith(".spec") for name in others)
 
 

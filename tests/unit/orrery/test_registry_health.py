@@ -88,7 +88,8 @@ def test_status_works_without_registry_response(cluster: Cluster, capsys: Captur
         (cluster.directory.root / "health-kv.json").write_text(nonsense)
         assert "returned an invalid response" in status_text(cluster, capsys)
     assert cluster.run("kill", "registry-1") == 0
-    assert "The registry does not respond (none of its processes is running)" in status_text(cluster, capsys)
+    assert cluster.run("status") == 1
+    assert "The registry does not respond (none of its processes is running)" in capsys.readouterr().out
 
 
 def test_up_waits_until_all_nodes_are_registered(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,6 +2,7 @@
 
 import json
 import tomllib
+from dataclasses import replace
 
 import pytest
 
@@ -28,6 +29,33 @@ def test_restart_is_rejected_while_a_member_is_unavailable(cluster, capsys, faul
     assert "kv would lose its quorum" in error
     assert next_step in error
     assert pids(cluster) == before
+
+
+def test_no_node_starts_beside_one_of_an_old_release(cluster, capsys):
+    cluster.mood("kv-2", "old")
+    assert cluster.up() == 0
+    assert cluster.run("stop", "kv-3") == 0
+    before = pids(cluster)
+    for command in ("restart", "kv-3"), ("start", "kv-3"), ("up", "--detach"):
+        assert cluster.run(*command) == 1
+        error = capsys.readouterr().err
+        assert "kv-2 runs a release before 0.6" in error
+        assert "`orrery down` and then `orrery up`" in error
+    assert pids(cluster) == before
+    assert cluster.run("down") == 0
+    assert cluster.up() == 0
+
+
+def test_a_paused_node_blocks_starts_only_in_a_cluster_of_another_release(cluster, capsys):
+    assert cluster.up() == 0
+    assert cluster.run("stop", "kv-2", "kv-3") == 0
+    assert cluster.run("pause", "kv-1") == 0
+    assert cluster.run("start", "kv-2") == 0
+    cluster.directory.save(replace(cluster.directory.require_state(), started_by=""))
+    assert cluster.run("start", "kv-3") == 1
+    assert "kv-1 is paused" in capsys.readouterr().err
+    assert cluster.run("resume", "kv-1") == 0
+    assert cluster.run("start", "kv-3") == 0
 
 
 def test_a_dead_member_is_restarted_first(cluster):

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from cluster.deployment.catalog import SERVICES, config_class
+from cluster.deployment.variables import CONSOLE_VARIABLE
 from orrery.main import main
 from orrery.node.serve import RESERVED
 from plugin.admin_client import admin_request
-from plugin.local.environment import CONSOLE_VARIABLE
 from runtime.config import load
 
 pytestmark = pytest.mark.slow

@@ -55,8 +55,7 @@ def key_ids(directory: ClusterDirectory, state: ClusterState) -> list[object]:
 
 def test_an_access_key_of_release_0_4_applies_to_its_service_until_the_shared_one_is_set(tmp_path: Path) -> None:
     store_in_release_0_4(tmp_path, {"objects": {"objects.root_access_key": "old"}})
-    for settings in (), ("objects.root_access_key=old",):
-        assert key_ids(*prepare(tmp_path, *settings)) == ["old", "orrery", "orrery"]
+    assert key_ids(*prepare(tmp_path)) == ["old", "orrery", "orrery"]
     for key_id, revoked in ("old", ["orrery"]), ("new", ["old", "orrery"]):
         cluster = prepare(tmp_path, f"aws.root_access_key={key_id}")
         assert key_ids(*cluster) == [key_id] * 3
@@ -70,9 +69,16 @@ def test_a_revocation_is_not_among_the_settings_that_a_failed_start_restores(tmp
     assert configs(directory, state)["objects"]["objects"]["revoked_access_keys"] == ["orrery"]
 
 
-def test_a_secret_key_replaces_the_setting_with_which_release_0_4_did_not_start(tmp_path: Path) -> None:
+def test_the_setting_with_which_release_0_4_did_not_start_is_removed(tmp_path: Path) -> None:
     store_in_release_0_4(tmp_path, {"objects": {"objects.root_secret_key": "chosen"}})
-    assert "root_secret_key" not in configs(*prepare(tmp_path, "objects.root_secret_key=chosen"))["objects"]["objects"]
+    assert "root_secret_key" not in configs(*prepare(tmp_path))["objects"]["objects"]
+
+
+def test_shared_regions_apply_to_the_services_with_regional_resources(tmp_path: Path) -> None:
+    nodes = configs(*prepare(tmp_path, "aws.shared_regions=true"))
+    assert nodes["broker"]["aws"]["shared_regions"] is True
+    assert "aws" not in nodes["objects"]
+    assert configs(*prepare(tmp_path, "aws.shared_regions=false"))["broker"]["aws"]["shared_regions"] is False
 
 
 def test_a_service_overrides_a_switch(tmp_path: Path) -> None:

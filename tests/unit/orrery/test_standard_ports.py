@@ -20,10 +20,11 @@ from orrery.addresses.standard_ports import (
     reject_duplicate_ports,
 )
 from orrery.supervision.layout import node_names, render_config
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.environment import client_environment
 from plugin.local.liveness import process_start_time
-from plugin.local.nodes import AWS_SERVICES, cluster_nodes, resolve_node
+from plugin.local.nodes import AWS_SERVICES, cluster_nodes, resolve_node, standard_ports
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from tests.unit.free_ports import OWN_CLUSTER_PORTS, free_port
 
@@ -161,3 +162,27 @@ def test_brokers_give_up_the_aws_port_when_the_object_store_is_added(tmp_path):
     assert former_aws_port_holders(directory, state) == []
     state.nodes["objects-1"] = NodeState("objects")
     assert former_aws_port_holders(directory, state) == ["broker-2"]
+
+
+@pytest.mark.parametrize(
+    ("services", "table", "expected"),
+    [
+        (["lock"], {}, set()),
+        (["lock"], {"etcd": [2379]}, {2379}),
+        (["registry", "kv"], {}, {8500, 2379}),
+        (["scheduler"], {}, {4566}),
+    ],
+)
+def test_a_dependency_takes_only_the_ports_that_are_named(services, table, expected, tmp_path):
+    supervisor = Supervisor(ClusterDirectory(str(tmp_path)))
+    supervisor.directory.save(supervisor.prepare_state(services, None, None, "small", ports=table))
+    state = supervisor.prepare_state(None, None, None, None)
+    assert {port.number for service in state.services for port in standard_ports(state, service)} == expected
+
+
+def test_a_dependency_gets_its_ports_when_it_is_named(cluster, capsys):
+    assert cluster.up("--profile", "small", "--services", "lock", "--ports", "standard") == 0
+    assert cluster.up("--services", "kv") == 1
+    assert "kv is running without its standard ports" in capsys.readouterr().err
+    assert cluster.run("down") == 0
+    assert not Supervisor(cluster.directory).prepare_state(["kv"], None, None, None).dependencies

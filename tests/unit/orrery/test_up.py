@@ -89,7 +89,7 @@ def test_failed_node_stops_all_newly_started_nodes(cluster: Cluster, capsys: Cap
     assert error.endswith("were stopped.\n\nCause: it all went wrong\n")
     assert nothing_runs(cluster)
     capsys.readouterr()
-    assert cluster.run("status") == 0
+    assert cluster.run("status") == 1
     assert "crashed" in capsys.readouterr().out
     cluster.mood("kv-3", "")
     assert cluster.up() == 0

@@ -14,6 +14,7 @@ from orrery.main import main
 from orrery.node import serve
 from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
+from plugin.local.discovery import OptionAddress
 from plugin.local.environment import client_variables_with_secrets
 from plugin.local.given_address import check_given_address
 from plugin.local.liveness import is_alive
@@ -71,13 +72,54 @@ def test_other_variables_do_not_override_the_option(cluster, service, command, h
     assert "is not an address of the cluster" in capsys.readouterr().err
 
 
-def test_a_variable_of_another_cluster_causes_a_warning(cluster, monkeypatch, capsys):
+@each_command
+@pytest.mark.parametrize("has_cluster", [True, False])
+def test_other_variables_do_not_override_the_project(service, command, has_cluster, monkeypatch, capsys):
+    monkeypatch.delenv("ORRERY_DATA_DIR", raising=False)
+    Path("orrery.toml").touch()
+    if has_cluster:
+        save_cluster(".orrery", service)
+    other = f"127.0.0.1:{free_port()}"
+    monkeypatch.setenv("ORRERY_KAFKA_BOOTSTRAP", other)
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{other}")
+    monkeypatch.setenv("REDIS_URL", f"redis://{other}")
+    monkeypatch.setenv("ORRERY_USERS__KV_PEERS", other)
+    monkeypatch.setenv("OPENSEARCH_URL", f"http://{other}")
+    for arguments in (command, "users remove eve", "search list"):
+        assert main(arguments.split()) == 2
+        assert "is not an address of the cluster" in capsys.readouterr().err
+
+
+def save_cluster(root, service, *, is_temporary=False):
+    directory = ClusterDirectory(root)
+    directory.create()
+    state = Supervisor(directory).prepare_state([service], "127.0.0.1", 1000, "small")
+    state.is_temporary = is_temporary
+    directory.save(state)
+    return directory
+
+
+@pytest.mark.parametrize(
+    ("root", "is_temporary", "is_used"),
+    [("shop/.orrery", False, False), ("shop/.orrery", True, True), (".orrery", False, True), ("disk", False, True)],
+)
+def test_the_directory_in_a_variable_must_not_be_another_projects(root, is_temporary, is_used, monkeypatch):
+    Path("orrery.toml").touch()
+    directory = save_cluster(root, "kv", is_temporary=is_temporary)
+    monkeypatch.setenv("ORRERY_DATA_DIR", str(directory.root))
+    assert main(["reset", "--yes"]) == (0 if is_used else 2)
+    assert directory.state_file.exists() != is_used
+    assert main(["reset", "--yes", "--data-dir", str(directory.root)]) == 0
+
+
+def test_only_an_option_can_name_another_cluster(cluster):
     assert cluster.up("--profile", "small", "--services", "redis") == 0
     own = client_variables_with_secrets(cluster.directory, cluster.directory.require_state())["REDIS_URL"]
-    for url, is_own in ((own.replace("127.0.0.1", "localhost"), True), (f"redis://localhost:{free_port()}", False)):
-        monkeypatch.setenv("REDIS_URL", url)
+    other = f"redis://localhost:{free_port()}"
+    for url in (own.replace("127.0.0.1", "localhost"), OptionAddress(other)):
         check_given_address(str(cluster.directory.root), "cache", "REDIS_URL", url)
-        assert ("warning: using REDIS_URL" in capsys.readouterr().err) != is_own
+    with pytest.raises(OperatorError, match="REDIS_URL is not an address"):
+        check_given_address(str(cluster.directory.root), "cache", "REDIS_URL", other)
 
 
 def test_a_copy_does_not_control_the_original(cluster, tmp_path, capsys):

@@ -8,7 +8,7 @@ import pytest
 from net.http import HttpError
 from net.http.client_connection import NoResponse
 from plugin import service_api
-from services.kv.operations.views import read_range
+from services.kv.operations.calls import read_range
 
 
 def create_client():

@@ -4,12 +4,7 @@ import asyncio
 from typing import Any
 
 from cluster.clients.lock import Locks
-from cluster.clients.queue import Queues
 from cluster.deployment.catalog import import_service_module
-from cluster.pb.etcd.etcdserverpb.rpc_pb2 import PutRequest
-from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub
-from cluster.pb.orrery.broker.v1.broker_pb2 import CreateTopicRequest
-from cluster.pb.orrery.broker.v1.broker_pb2_grpc import TopicsStub
 from lab.sim.cluster import SimCluster
 from net.http import HttpClient, Url
 from plugin.local.state import ClusterDirectory
@@ -39,18 +34,6 @@ async def read_view(api: Api, number: int, **asked: str) -> RowPage:
 
 
 async def check_views(cluster: SimCluster, runtime: Runtime) -> None:
-    kv = KVStub(cluster.channel(runtime, "kv-1"))
-    for key, value in ((b"a", b"1"), (b"b\xff", b"\xc3\xa4" * 3000)):
-        await kv.Put(PutRequest(key=key, value=value), wait_for_ready=True)
-    api = Api("kv", cluster, runtime)
-    found = await read_view(api, 0, opened="a")
-    assert [row.name for row in found.rows] == ["a", r"\x62\xff"]
-    assert found.details is not None
-    assert (found.details.text, found.details.note, found.note) == ("1", "1 B", "2")
-    long = (await read_view(api, 0, prefix="b", opened=r"\x62\xff")).details
-    assert long is not None
-    assert (long.text, long.note) == ("ä" * 2000, "The first 4.0 KB of 6.0 KB")
-
     net = runtime.net
     clock = runtime.clock
     random = runtime.random
@@ -62,25 +45,6 @@ async def check_views(cluster: SimCluster, runtime: Runtime) -> None:
         assert found.details.rows[0][0] == "holds"
     assert (await read_view(api, 0)).rows == []
 
-    api = Api("broker", cluster, runtime)
-    async with Queues([cluster.address("broker-1", "grpc")], clock=clock, random=random, net=net) as queues:
-        queue = queues.queue("thumbnails")
-        await queue.create()
-        await queue.send(b"cat.png")
-    assert [(row.name, *row.cells) for row in (await read_view(api, 2)).rows] == [("thumbnails", "1", "0", "0", "0")]
-    await TopicsStub(cluster.channel(runtime, "broker-1", "grpc")).Create(
-        CreateTopicRequest(topic="orders", partitions=2)
-    )
-    for number in range(30):
-        await api.request(
-            "/v1/broker/topics/orders/records", {"value": b"order %d" % number, "timestamp_ms": 1 + number}
-        )
-    await asyncio.sleep(1)
-    topic = (await read_view(api, 0, opened="orders")).details
-    assert len(topic.rows) == 2
-    assert topic.text.splitlines()[1::3] == [f"order {number}" for number in range(29, 9, -1)]
-    await read_view(api, 1)
-
     api = Api("registry", cluster, runtime)
     found = await read_view(api, 0, prefix="lo", opened="lock")
     assert [(row.name, *row.cells) for row in found.rows] == [("lock", "1", "1")]
@@ -90,14 +54,14 @@ async def check_views(cluster: SimCluster, runtime: Runtime) -> None:
 
 async def scenario(world: World) -> None:
     told = {"registration.enabled": True, "registration.endpoints": ("registry-1:8500",)}
-    cluster = SimCluster(world, {"kv": 1, "registry": 1, "lock": 1, "broker": 1}, ["client"], {"lock": told})
+    cluster = SimCluster(world, {"kv": 1, "registry": 1, "lock": 1}, ["client"], {"lock": told})
     cluster.boot_all()
     await asyncio.sleep(10)
     async with asyncio.timeout(60):
         await cluster.clients[0].boot(lambda runtime: check_views(cluster, runtime))
 
 
-def test_views_show_data_of_every_service() -> None:
+def test_views_show_locks_and_services() -> None:
     run(1, scenario, options=SwarmOptions())
 
 

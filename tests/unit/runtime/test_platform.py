@@ -35,6 +35,7 @@ def bare(monkeypatch):
             monkeypatch.delattr(module, name, raising=False)
 
 
+@pytest.mark.slow
 def test_only_the_platform_module_uses_optional_calls():
     names = [f"{module.__name__}.{name}" for module, names in OPTIONAL.items() for name in names]
     changes_limit = r"setrlimit\((?!resource\.RLIMIT_CORE, \(0, 0\))"  # Every platform can turn off core dumps.

@@ -2,6 +2,7 @@
 
 import random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -54,6 +55,7 @@ def test_scan_returns_every_stable_key(seed: int, keys: int, count: int) -> None
     assert met.issuperset(stay)
 
 
+@pytest.mark.slow
 def test_random_choice_is_uniform() -> None:
     lots = random.Random(1)
     packed = PackedDict()

@@ -20,5 +20,5 @@ def declared_methods() -> set[tuple[str, str]]:
 def test_manually_registered_methods_are_declared() -> None:
     sources = [path.read_text() for layer in ("cluster", "services") for path in (ROOT / layer).rglob("*.py")]
     registered = {method for source in sources for method in REGISTRATION.findall(source)}
-    assert ("orrery.objects.v1.Features", "List") in registered
+    assert ("orrery.objects.v1.Readers", "Reading") in registered
     assert registered <= declared_methods()

@@ -47,6 +47,7 @@ def check_lessons(orrery: Path, layers: Path, folder: Path) -> None:
     assert "All stages pass" in (folder / "steps.html").read_text()
 
 
+@pytest.mark.rotating
 @pytest.mark.timeout(300)
 def test_an_installed_wheel_starts_a_cluster_in_an_empty_folder(tmp_path: Path) -> None:
     pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet")

@@ -2,11 +2,12 @@
 
 import asyncio
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import islice
 
-from net.rpc.grpc.server.connected_client import ServerOptions, ServerState
+from net.rpc.grpc.server.connected_client import ConnectedClient, ServerOptions, ServerState
 from net.rpc.grpc.server.connection import ServerConnection
+from net.rpc.grpc.server.context import NetworkCall
 from net.rpc.grpc.server.method import MethodTable
 from net.rpc.grpc.server.metrics import CallMetrics
 from net.rpc.grpc.server.protocol_sniffer import SNIFF_BYTES, ProtocolSniffer
@@ -103,6 +104,13 @@ class Server(MethodTable):
         if self._stopping is not None:
             asyncio.get_running_loop().call_soon(connection.drain)
         return connection
+
+    def calls(self) -> Iterator[tuple[ConnectedClient, NetworkCall]]:
+        """Yields the calls in progress, with their connections."""
+        for connection in self._serving.connections:
+            for stream in connection.http2.streams.values():
+                if isinstance(stream.owner, NetworkCall):
+                    yield connection, stream.owner
 
     @property
     def connection_count(self) -> int:

@@ -9,13 +9,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from services.broker.api.pacing import RequestPacer
-from services.broker.api.rejections import (
-    Rejection,
-    per_partition,
-    simple,
-    top_level_error,
-    topic_errors,
-)
+from services.broker.api.rejections import Rejection, per_partition, simple, top_level_error, topic_errors
 from services.broker.errors import ErrorCode
 from services.broker.wire.messages import cluster as admin
 from services.broker.wire.messages import groups, records, transactions

@@ -6,23 +6,15 @@ overtake it, and they are not applied if the fault closes the connection.
 """
 
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 from msgspec.structs import replace
 
-from cluster.pipeline import CANCELLED, DENIED, OK, AccessDenied
+from cluster.pipeline import DENIED, OK, AccessDenied
 from cluster.pipeline import PARTIAL as PARTLY_FAILED
+from cluster.pipeline.faults.effects import InjectedDrop, inject, intercept_request, intercept_response
 from cluster.pipeline.faults.fault import Fault
-from cluster.pipeline.faults.rule import (
-    DELAY,
-    DROP_REQUEST,
-    DROP_RESPONSE,
-    ERROR,
-    ERROR_AFTER,
-    PARTIAL,
-    REBALANCE,
-)
-from net.http.body import ConnectionDropped
+from cluster.pipeline.faults.rule import DELAY, ERROR, ERROR_AFTER, NETWORK_KINDS, PARTIAL, REBALANCE
 from services.broker.api.client_requests import KafkaClientRequest, KafkaOperations
 from services.broker.api.faults.errors import API_ERRORS
 from services.broker.api.faults.fetch import describe_fetch, fail_fetch, shorten_fetch
@@ -53,7 +45,7 @@ class KafkaFaults:
         self._groups = groups
 
     def wrap(self, handler: Handler, checked: Handler) -> Handler:
-        """Returns a handler that injects faults. It raises ConnectionDropped if the connection must close."""
+        """Returns a handler that injects faults. It raises InjectedDrop if the connection must close."""
         return partial(self._handle, handler, checked)
 
     async def _handle(self, handler: Handler, checked: Handler, message: Any, call: RequestContext) -> Any:
@@ -75,31 +67,32 @@ class KafkaFaults:
         if fault is None:
             return await handler(message, call)
         try:
-            if fault.kind == DELAY:
-                return await _execute_late(checked, message, request, call, fault)
-            return await self._inject(handler, message, request, call, fault)
+            if fault.kind not in NETWORK_KINDS:
+                return await self._inject_kafka_fault(handler, message, request, call, fault)
+            # The permission checks run a second time when a delayed request is executed.
+            execute = partial(final_response, checked if fault.kind == DELAY else handler, message, call)
+            return await inject(request, fault, execute, partial(_record, request, call), request.size_bytes)
+        except AccessDenied:
+            request.outcome = DENIED
+            raise InjectedDrop from None
         finally:
             request.may_have_errors = True
 
-    async def _inject(
+    async def _inject_kafka_fault(
         self, handler: Handler, message: Any, request: KafkaClientRequest, call: RequestContext, fault: Fault
     ) -> KafkaMessage | None:
-        if fault.kind == DROP_REQUEST:
-            request.outcome = CANCELLED
-            raise ConnectionDropped
-        is_produce = isinstance(message, ProduceRequest)
-        if is_produce and fault.kind in (ERROR, PARTIAL):
-            return await reject_batches(self._produce, handler, message, call, fault)
-        if fault.kind == ERROR or (fault.kind == ERROR_AFTER and not is_produce):
+        """Produces `rebalance`, `partial` or an error. An error affects only the entries that its rule selects."""
+        if fault.kind == REBALANCE:
+            if not self._remove_member(message):
+                fault.withdraw()
+            return await final_response(handler, message, call)
+        if not isinstance(message, ProduceRequest):
             return await _fail(handler, message, request, call, fault)
-        if fault.kind == REBALANCE and not self._remove_member(message):
-            fault.withdraw()
+        if fault.kind != ERROR_AFTER:
+            return await reject_batches(self._produce, handler, message, call, fault)
         response = await final_response(handler, message, call)
-        assert response is not None, "a Produce with acks=0 gets no fault of the response"
-        if fault.kind == ERROR_AFTER:
-            await hide_appends(message, cast("ProduceResponse", response), fault, call.pacer)
-        elif fault.kind != REBALANCE:
-            await _withhold_response(request, response, call, fault)
+        assert isinstance(response, ProduceResponse), "a Produce with acks=0 gets no fault of the response"
+        await hide_appends(message, response, fault, call.pacer)
         return response
 
     def _remove_member(self, message: Any) -> bool:
@@ -116,47 +109,26 @@ class KafkaFaults:
             return False
 
 
-async def _execute_late(
-    checked: Handler, message: Any, request: KafkaClientRequest, call: RequestContext, fault: Fault
-) -> KafkaMessage | None:
-    """Produces `delay`. The permission checks run a second time, when the request is executed."""
-
-    async def execute() -> KafkaMessage | None:
-        try:
-            request.admit_again()
-        except AccessDenied:
-            request.outcome = DENIED
-            raise ConnectionDropped from None
-        return await final_response(checked, message, call)
-
-    response = await fault.run_late(execute, request.size_bytes)
-    fault.is_applied = False  # The client has waited, so the outcome shows the result.
-    return response
+def _record(request: KafkaClientRequest, call: RequestContext, response: KafkaMessage | None) -> bool:
+    """Records the request's real outcome, and returns whether it has taken effect."""
+    if response is not None:
+        request.record_response(response, call.version)
+    return request.outcome in (OK, PARTLY_FAILED)
 
 
 async def _inject_into_fetch(
     request: KafkaClientRequest, response: FetchResponse, call: RequestContext, fault: Fault
 ) -> None:
-    if fault.kind == DROP_REQUEST:
-        request.outcome = CANCELLED
-        raise ConnectionDropped
     if fault.kind == ERROR:
         await fail_fetch(request, response, fault, call.pacer)
     elif fault.kind == PARTIAL:
         await shorten_fetch(request, response, fault, call.pacer)
     else:
-        await _withhold_response(request, response, call, fault)
-
-
-async def _withhold_response(
-    request: KafkaClientRequest, response: KafkaMessage, call: RequestContext, fault: Fault
-) -> None:
-    """Records the request's real outcome. Then waits for the delay, or raises ConnectionDropped."""
-    request.record_response(response, call.version)
-    fault.is_applied = request.outcome in (OK, PARTLY_FAILED)
-    if fault.kind == DROP_RESPONSE:
-        raise ConnectionDropped
-    await fault.wait()
+        intercept_request(request, fault)
+        fault.is_applied = _record(request, call, response)
+        if fault.kind == DELAY:  # The read has already happened.
+            await fault.wait()
+        await intercept_response(fault, request.size_bytes)
 
 
 async def _fail(

@@ -1,11 +1,13 @@
 """The declaration of the Kafka faults."""
 
 from collections.abc import Sequence
+from typing import ClassVar
 
 from cluster.pipeline import OK, PARTIAL, ClientRequest
 from cluster.pipeline.core import FaultSupport, Operation
 from cluster.pipeline.faults import rule
 from cluster.pipeline.faults.rule import ERROR, REBALANCE, FaultKind
+from cluster.pipeline.log_entry import Role
 from services.broker.api.client_requests import KafkaClientRequest, KafkaOperations, resource_fields
 from services.broker.api.faults.errors import API_ERRORS
 from services.broker.api.faults.profile import MEMBER_REQUESTS, NO_FAULTS, FaultProfile
@@ -14,6 +16,8 @@ from services.broker.wire.messages.records import FetchRequest, ProduceRequest
 
 class KafkaFaultSupport(FaultSupport):
     """The faults of each Kafka API. Those of a single request come from its `fault_profile`."""
+
+    roles: ClassVar = {"OffsetCommit": Role.ACKNOWLEDGE}
 
     def __init__(self, operations: KafkaOperations) -> None:
         self._requests = operations.request_types

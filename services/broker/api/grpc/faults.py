@@ -5,8 +5,9 @@ from typing import cast
 
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pipeline.core import ClientRequest
+from cluster.pipeline.faults.effects import AFTER_EXECUTION
 from cluster.pipeline.faults.rule import DELAY_RESPONSE, DROP_RESPONSE, ERROR, FaultKind
-from cluster.pipeline.grpc_faults import AFTER_EXECUTION, GrpcFaultSupport
+from cluster.pipeline.grpc_faults import GrpcFaultSupport
 from cluster.pipeline.grpc_request import GrpcRequest
 
 _RECEIVE = "Queues/Receive"

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from grpc import StatusCode
 
+from cluster.aws.regions import plain_name
 from cluster.pipeline import AccessDenied, Caller
 from cluster.pipeline.grpc_request import caller_of_call
 from cluster.users.policy import Policy
@@ -39,7 +40,11 @@ def require_queue_grant(context: CallContext, action: str, queue: str) -> None:
     """Requires a grant on a queue, unless its name is empty."""
     if queue:
         require_grant(
-            caller_of_call(context), action, queue, "queue", f"a {action} grant on queue {queue!r} is required"
+            caller_of_call(context),
+            action,
+            plain_name(queue),
+            "queue",
+            f"a {action} grant on queue {queue!r} is required",
         )
 
 
@@ -47,7 +52,7 @@ def require_source_grants(context: CallContext, sources: Iterable[str]) -> None:
     """Requires `write` on the source queues of a dead-letter queue. The error names none, as they may be hidden."""
     caller = caller_of_call(context)
     for source in sources:
-        require_grant(caller, "write", source, "queue", "a write grant on every source queue is required")
+        require_grant(caller, "write", plain_name(source), "queue", "a write grant on every source queue is required")
 
 
 def reject_denied_operation(context: CallContext, operation: str, name: str, kind: str) -> None:

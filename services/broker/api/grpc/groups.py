@@ -69,16 +69,18 @@ class GroupServicer(GroupsServicer):
                 for rebalance in record.rebalances
             ],
         )
-        # An assigned partition without a commit has the offset -1 and the commit time 0.
+        # A partition without a commit has the offset -1 and the commit time 0.
         offsets = dict.fromkeys(self._assigned_partitions(view), (-1, 0))
         for topic, committed in record.offsets.items():
+            for number in self._node.partition_numbers(topic):
+                offsets.setdefault((topic, number), (-1, 0))
             for number, commit in committed.partitions.items():
                 offsets[topic, number] = commit.offset, commit.committed_ms
         topics = {topic for topic, _ in offsets}
         visible = {topic for topic in topics if visibility.may_describe(TOPIC, topic)}
         for (topic, number), (offset, committed_ms) in sorted(offsets.items()):
             if topic in visible:
-                lag = self._lag(topic, number, offset)
+                lag = self._node.consumer_lag(topic, number, offset)
                 response.offsets.add(topic=topic, partition=number, offset=offset, lag=lag, committed_ms=committed_ms)
         return response
 
@@ -95,13 +97,3 @@ class GroupServicer(GroupsServicer):
                 for number in set(numbers):
                     if 0 <= number < len(topic.shards):
                         yield name, number
-
-    def _lag(self, topic: str, number: int, offset: int) -> int:
-        """Returns the distance from the committed offset to the log's end, or the log's length without a commit."""
-        if offset >= 0:
-            return max(0, self._node.log_end_offset(topic, number) - offset)
-        catalog_topic = self._node.catalog.topics.get(topic)
-        if catalog_topic is None or not 0 <= number < len(catalog_topic.shards):
-            return 0
-        partition = self._node.shards[catalog_topic.shards[number]].partitions.get(catalog_topic.id, number)
-        return 0 if partition is None else partition.log.end - partition.log.start

@@ -10,10 +10,11 @@ from runtime.pacing import CooperativeYielder
 from services.broker.api.grpc.errors import invalid_argument
 from services.broker.api.grpc.listing import SEARCH_S, any_header_contains, excerpt, header_excerpts, response_limits
 from services.broker.api.sqs.identifiers import format_uuid
+from services.broker.queues.bodies import READ_BYTES
 from services.broker.queues.envelope import decode_envelope, message_id
 from services.broker.queues.queue import Queue
 from services.broker.queues.records import Delivery, MessageRecord, MessageState, QueueRecord
-from services.broker.queues.service import READ_BYTES, QueueService
+from services.broker.queues.service import QueueService
 from services.broker.wire.records import KafkaRecord
 from structures.id_set import WORD_BITS, IdSet
 

@@ -4,8 +4,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
+from grpc import StatusCode
 from msgspec.structs import asdict, replace
 
+from cluster.aws.regions import from_grpc, plain_name
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesServicer
 from cluster.pipeline.grpc_request import caller_of_call
@@ -63,12 +65,14 @@ class QueueServicer(QueuesServicer):
         if reason := name_validation_error(request.queue):
             raise invalid_argument(reason)
         await self._authorize_dead_letter_queue(context, request.queue, request.settings.dead_letter_queue)
-        definition = _merge_settings(request.queue, request.settings, QueueDefinition(QueueSettings()))
-        if definition.is_basic:
-            queue = await self._queues.create(request.queue, definition.settings)
-        else:
-            queue = await self._queues.define(request.queue, definition)
-        if (queue.record.settings, queue.record.policy) != (definition.settings, definition.policy):
+        # Without a dead-letter queue, a limit would remove messages to a place that SQS clients cannot see.
+        defaults = QueueSettings() if request.settings.dead_letter_queue else QueueSettings(deliveries_max=0)
+        definition = _merge_settings(request.queue, request.settings, QueueDefinition(defaults))
+        queue = await self._queues.define(request.queue, definition)
+        expected = definition.settings
+        if not request.settings.HasField("deliveries_max"):  # Stored queues can have another default.
+            expected = replace(expected, deliveries_max=queue.record.settings.deliveries_max)
+        if (queue.record.settings, queue.record.policy) != (expected, definition.policy):
             raise CommandRefused("EXISTS", request.queue)
         return self._queue_to_proto(request.queue, queue)
 
@@ -138,6 +142,9 @@ class QueueServicer(QueuesServicer):
 
     @map_errors_to_status
     async def Send(self, request: pb.SendRequest, context: CallContext) -> pb.SendResponse:  # noqa: N802
+        reference = from_grpc(request.queue, context)
+        if reference != plain_name(reference):
+            request.queue = await self._locate(reference)
         if request.sqs_messages:
             return await self._send_sqs_messages(request, context)
         records, options = _parse_outgoing_messages(request.messages, self._node.now_ms())
@@ -232,6 +239,18 @@ class QueueServicer(QueuesServicer):
     async def Purge(self, request: pb.PurgeRequest, context: CallContext) -> pb.CountResponse:  # noqa: N802
         return pb.CountResponse(count=await self._queues.propose(commands.PurgeQueue(request.queue, request.dead)))
 
+    async def _locate(self, reference: str) -> str:
+        """Returns the stored name of a queue in a region. Raises GrpcStatusError or CommandRefused if it is missing."""
+        stored = await self._queues.locate(reference)
+        try:
+            await self._queues.get_cached_queue(stored)
+        except CommandRefused as error:
+            name = plain_name(reference)
+            if elsewhere := self._queues.describe_other_regions(reference):
+                raise GrpcStatusError(StatusCode.NOT_FOUND, f"queue {name!r} does not exist{elsewhere}") from error
+            raise CommandRefused("NOT_FOUND", name) from error
+        return stored
+
     async def _send_sqs_messages(self, request: pb.SendRequest, context: CallContext) -> pb.SendResponse:
         if request.messages:
             raise invalid_argument("messages cannot be combined with sqs_messages")
@@ -325,7 +344,7 @@ def _merge_settings(queue: str, requested: pb.QueueSettings, current: QueueDefin
     if requested.dead_letter_queue == queue:
         raise invalid_argument("dead_letter_queue must be another queue")
     if requested.dead_letter_queue:
-        reason = name_validation_error(requested.dead_letter_queue)
+        reason = name_validation_error(plain_name(requested.dead_letter_queue))
         if reason:
             raise invalid_argument(f"dead_letter_queue: {reason}")
     policy_values = {name: value for name, value in values.items() if name in QueuePolicy.__struct_fields__}

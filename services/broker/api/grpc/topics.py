@@ -58,7 +58,7 @@ class TopicServicer(TopicsServicer):
     def __init__(self, node: BrokerNode, *, default_partitions: int) -> None:
         self._node = node
         self._default_partitions = default_partitions
-        self._appenders = [Appender(shard, node.now_ms) for shard in node.shards]
+        self._appenders = [Appender(shard, node.now_ms, node.clock_offset_ms) for shard in node.shards]
         self._next_partition = 0
         self._decompressor = BatchDecompressor()
 
@@ -144,7 +144,7 @@ class TopicServicer(TopicsServicer):
             number = self._next_partition % len(topic.shards)
         if number >= len(topic.shards):
             raise GrpcStatusError(StatusCode.NOT_FOUND, f"{topic.name} has no partition {number}")
-        settings = TopicSettings.for_topic(topic)
+        settings = TopicSettings.for_topic(topic).with_clock_offset(self._node.clock_offset_ms())
         value = request.value if request.HasField("value") else None
         now_ms = self._node.now_ms()
         uses_broker_time = settings.log_append_time or not request.timestamp_ms

@@ -7,6 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.aws.protocols import AwsError
+from cluster.aws.regions import plain_name, qualify
 from services.broker.api.sqs.errors import invalid_value, quoted, sqs_error
 from services.broker.api.sqs.identifiers import format_arn, name_in_arn, queue_arn
 from services.broker.queues.queue import Queue
@@ -76,7 +77,7 @@ def is_fifo(attributes: Mapping[str, str]) -> bool:
 def new_definition(name: str, region: str, *, fifo: bool) -> QueueDefinition:
     """Returns the definition of a queue with SQS's default attributes."""
     stored = dict(_FIFO_DEFAULTS) if fifo else {}
-    arn = format_arn(name, region)
+    arn = format_arn(qualify(region, name))
     if arn != format_arn(name):  # The ARN of the default region is not stored.
         stored[QUEUE_ARN] = arn
     settings = QueueSettings(deliveries_max=0, ttl_ms=RETENTION_DEFAULT_MS)
@@ -137,11 +138,18 @@ def first_difference(definition: QueueDefinition, normalized: Mapping[str, str])
     for name, value in normalized.items():
         if name == "RedrivePolicy" and value:
             changed = with_attributes(definition, {name: value})
-            if (changed.settings, changed.policy) != (definition.settings, definition.policy):
+            has_same_target = changed.policy.dead_letter_queue == plain_name(definition.policy.dead_letter_queue)
+            if changed.settings != definition.settings or not has_same_target:
                 return name
         elif actual.get(name, "") != value:
             return name
     return ""
+
+
+def redrive_target_arn(normalized: Mapping[str, str]) -> str:
+    """Returns the ARN in the attribute RedrivePolicy, or an empty string."""
+    policy = normalized.get("RedrivePolicy")
+    return msgspec.json.decode(policy, type=_RedrivePolicy).dead_letter_target_arn if policy else ""
 
 
 def _unknown_attribute(name: str) -> AwsError:
@@ -192,7 +200,7 @@ def settable_attributes(definition: QueueDefinition) -> dict[str, str]:
     stored_arn = attributes.pop(_TARGET_ARN, "")
     if target:
         # The gRPC API and release 0.4 change the target without the stored ARN.
-        arn = stored_arn if name_in_arn(stored_arn) == target else format_arn(target)
+        arn = stored_arn if name_in_arn(stored_arn) == plain_name(target) else format_arn(target)
         attributes["RedrivePolicy"] = msgspec.json.encode(_RedrivePolicy(arn, settings.deliveries_max)).decode()
     return attributes
 
@@ -225,5 +233,5 @@ def allows_redrive_from(target: QueueDefinition, source: str) -> bool:
         return True
     policy = msgspec.json.decode(text, type=_RedriveAllowPolicy)
     if policy.redrive_permission == "byQueue":
-        return source in map(name_in_arn, policy.source_queue_arns)
+        return plain_name(source) in map(name_in_arn, policy.source_queue_arns)
     return policy.redrive_permission == "allowAll"

@@ -1,6 +1,7 @@
 """The errors of SQS. Each has a code for the JSON protocol and one for the Query protocol, which SDKs report."""
 
 from cluster.aws.protocols import AwsError, AwsProtocol
+from cluster.aws.regions import plain_name
 from cluster.replica.commands import CommandRefused
 
 QUOTED_CHARACTERS_MAX = 256
@@ -51,16 +52,17 @@ def unavailable(reason: str) -> AwsError:
     return sqs_error("ServiceUnavailable", reason, 503)
 
 
-def from_refusal(refusal: CommandRefused, protocol: AwsProtocol) -> AwsError:
-    """Converts an error of the queue engine."""
+def from_refusal(refusal: CommandRefused, protocol: AwsProtocol, elsewhere: str = "") -> AwsError:
+    """Converts an error of the queue engine. `elsewhere` names the other regions that have a missing queue."""
+    name = plain_name(refusal.message)
     match refusal.code:
         case "NOT_FOUND":
             suffix = " for this wsdl version" if protocol is AwsProtocol.QUERY else ""
-            return sqs_error("QueueDoesNotExist", f"The specified queue does not exist{suffix}.")
+            return sqs_error("QueueDoesNotExist", f"The specified queue does not exist{suffix}{elsewhere}.")
         case "FULL":
-            return sqs_error("OverLimit", f"The queue {refusal.message} is full.")
+            return sqs_error("OverLimit", f"The queue {name} is full.")
         case "PURGED_RECENTLY":
-            message = f"Only one PurgeQueue operation on {refusal.message} is allowed every 60 seconds."
+            message = f"Only one PurgeQueue operation on {name} is allowed every 60 seconds."
             return sqs_error("PurgeQueueInProgress", message, 403)
         case "MOVE_RUNNING":
             return invalid_parameter(
@@ -70,7 +72,7 @@ def from_refusal(refusal: CommandRefused, protocol: AwsProtocol) -> AwsError:
         case "NO_MOVE":
             return sqs_error("ResourceNotFoundException", "Task does not exist.", 404)
         case "UPGRADING":
-            return unavailable("SQS is available once all brokers are upgraded.")
+            return unavailable("This request is possible once all brokers are upgraded.")
         case "DISK_FULL":
             return unavailable("A broker's disk is full. Delete messages or free disk space.")
     return unavailable(str(refusal))

@@ -10,6 +10,7 @@ If consumers at different brokers find the same message at the same moment, `#NT
 """
 
 from collections.abc import Sequence
+from typing import ClassVar
 
 from cluster.aws.protocols import AwsError
 from cluster.pipeline import OK, ClientRequest, Operation, outcomes
@@ -17,6 +18,7 @@ from cluster.pipeline.faults.fault import Fault
 from cluster.pipeline.faults.http import HttpFaultSupport
 from cluster.pipeline.faults.rule import DELAY, DROP_REQUEST, DUPLICATE, ERROR, ERROR_AFTER, PARTIAL, FaultKind
 from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.log_entry import Role
 from services.broker.api.sqs.errors import sqs_error
 from services.broker.api.sqs.request import SqsRequest
 
@@ -46,6 +48,7 @@ _GRANTS = {
 class SqsFaults(HttpFaultSupport):
     """The faults of SQS, in the JSON and Query protocols."""
 
+    roles: ClassVar = {"DeleteMessage": Role.ACKNOWLEDGE, "DeleteMessageBatch": Role.ACKNOWLEDGE}
     operations_without_resources = frozenset({"CancelMessageMoveTask", "ListQueues"})
 
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:

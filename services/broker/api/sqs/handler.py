@@ -9,6 +9,7 @@ import msgspec
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, find_query_action, parse_query_request
+from cluster.aws.regions import signing_region
 from cluster.pipeline import Operation, Pipeline
 from cluster.replica import ReplicaError
 from cluster.replica.commands import CommandRefused
@@ -17,7 +18,7 @@ from services.broker.api.grpc.errors import report_corruption
 from services.broker.api.sqs import inputs, query
 from services.broker.api.sqs.errors import from_refusal, invalid_parameter, quoted, sqs_error, unavailable
 from services.broker.api.sqs.faults import SqsFaults
-from services.broker.api.sqs.identifiers import name_in_arn, queue_name
+from services.broker.api.sqs.identifiers import name_in_arn, queue_name, url_region
 from services.broker.api.sqs.inputs import Call, Input
 from services.broker.api.sqs.message_operations import MessageOperations
 from services.broker.api.sqs.move_operations import MoveOperations
@@ -86,6 +87,7 @@ class SqsHandler(AwsHandler[SqsRequest, Input]):
         """Creates the handler. `scheme` is `http://` or `https://`."""
         super().__init__(pipeline.protocol("sqs", "SQS"), authenticator, node.random)
         self._scheme = scheme
+        self._queues = queues
         self._actions: dict[Operation, _Action] = {}
         self.protocol.fault_support = SqsFaults()
         messages = MessageOperations(node, queues)
@@ -140,7 +142,9 @@ class SqsHandler(AwsHandler[SqsRequest, Input]):
 
     async def execute(self, request: SqsRequest, decoded: Input) -> Response:
         headers = request.http.headers
-        call = Call(request, self._scheme + headers.get("host", "localhost"), headers.get("x-amzn-trace-id", ""))
+        origin = self._scheme + headers.get("host", "localhost")
+        region = signing_region(request.http) or url_region(getattr(decoded, "queue_url", ""))
+        call = Call(request, origin, headers.get("x-amzn-trace-id", ""), region)
         if (run := self._actions[request.operation].run) is not None:
             return self._render(request, await run(call, decoded))
         assert isinstance(decoded, inputs.ReceiveMessage)
@@ -162,7 +166,8 @@ class SqsHandler(AwsHandler[SqsRequest, Input]):
 
     def convert_error(self, request: SqsRequest, error: Exception) -> AwsError | None:
         if isinstance(error, CommandRefused):
-            return from_refusal(error, request.envelope.protocol)
+            elsewhere = self._queues.describe_other_regions(error.message) if error.code == "NOT_FOUND" else ""
+            return from_refusal(error, request.envelope.protocol, elsewhere)
         if isinstance(error, ReplicaError):
             return unavailable(str(error))
         if isinstance(error, LogCorrupted):

@@ -1,8 +1,10 @@
 """Queue URLs, ARNs, message IDs and receipt handles."""
 
+import re
 import struct
 from collections.abc import Mapping
 
+from cluster.aws.regions import arn_region, qualify, split_reference
 from cluster.aws.sts import ACCOUNT_ID
 from cluster.replica.commands import CommandRefused
 from cluster.spec import AWS_REGION
@@ -12,11 +14,20 @@ from services.broker.queues.records import QUEUE_ARN
 
 _RECEIPT = struct.Struct(">16sQQ")
 """A receipt handle: the queue's ID, the message number and the lease."""
+_find_url_region = re.compile(r"(?:^|/)queue/([A-Za-z0-9-]{1,32})/[0-9]{12}/").search
 
 
-def queue_url(call: Call, name: str) -> str:
-    """Returns the URL of a queue."""
-    return f"{call.origin}/{ACCOUNT_ID}/{name}"
+def queue_url(call: Call, stored_name: str) -> str:
+    """Returns the URL of a queue. If the stored name has a region, the URL has it too, in LocalStack's path form."""
+    region, name = split_reference(stored_name)
+    prefix = f"/queue/{region}" if region else ""
+    return f"{call.origin}{prefix}/{ACCOUNT_ID}/{name}"
+
+
+def url_region(url: str) -> str:
+    """Returns the region in the path of a queue URL, or an empty string."""
+    match = _find_url_region(url)
+    return match[1] if match else ""
 
 
 def queue_name(url: str) -> str:
@@ -26,11 +37,11 @@ def queue_name(url: str) -> str:
     return url.rstrip("/").rpartition("/")[2]
 
 
-def authorized_queue_name(call: Call, url: str, action: str) -> str:
-    """Returns the name in a queue URL. Raises AccessDenied unless the caller may perform `action` on it."""
-    name = queue_name(url)
-    call.require(action, name)
-    return name
+def authorized_reference(call: Call, url: str, action: str) -> str:
+    """Returns the queue of a URL in the request's region. Raises AccessDenied unless `action` is allowed on it."""
+    reference = qualify(call.region, queue_name(url))
+    call.require(action, reference)
+    return reference
 
 
 def require_own_account(account: str, name: str) -> None:
@@ -39,9 +50,10 @@ def require_own_account(account: str, name: str) -> None:
         raise CommandRefused("NOT_FOUND", name)
 
 
-def format_arn(name: str, region: str = AWS_REGION) -> str:
-    """Returns the ARN of a queue in a region."""
-    return f"arn:aws:sqs:{region}:{ACCOUNT_ID}:{name}"
+def format_arn(reference: str) -> str:
+    """Returns the ARN of a queue. A plain name has the default region."""
+    region, name = split_reference(reference)
+    return f"arn:aws:sqs:{region or AWS_REGION}:{ACCOUNT_ID}:{name}"
 
 
 def queue_arn(name: str, attributes: Mapping[str, str]) -> str:
@@ -56,6 +68,11 @@ def name_in_arn(arn: str) -> str:
         return ""
     prefix, _partition, service, _region, _account, name = parts
     return name if prefix == "arn" and service == "sqs" else ""
+
+
+def reference_in_arn(arn: str) -> str:
+    """Returns the reference to the queue of a valid ARN."""
+    return qualify(arn_region(arn), name_in_arn(arn))
 
 
 def format_uuid(value: bytes) -> str:

@@ -2,6 +2,7 @@
 
 from msgspec import Struct, field
 
+from cluster.aws.regions import plain_name
 from services.broker.api.sqs.request import SqsRequest
 
 
@@ -12,14 +13,16 @@ class Call(Struct, frozen=True):
     origin: str
     """The scheme and host that the client used. Queue URLs start with it."""
     trace_header: str
+    region: str = ""
+    """The region of the signature, or empty."""
 
     def allows(self, action: str, queue: str) -> bool:
         """Returns whether the caller may perform `action` (`read`, `write` or `admin`) on a queue."""
-        return self.caller.allows(action, queue or None, "queue")
+        return self.caller.allows(action, plain_name(queue) or None, "queue")
 
     def require(self, action: str, queue: str) -> None:
         """Raises AccessDenied unless the caller may perform `action` on a queue."""
-        self.caller.require(action, queue or None, "queue")
+        self.caller.require(action, plain_name(queue) or None, "queue")
 
 
 class Input(Struct, frozen=True, forbid_unknown_fields=True, rename="pascal"):
@@ -139,7 +142,7 @@ class SendMessageBatch(QueueInput, frozen=True):
 
 
 class ReceiveMessage(QueueInput, frozen=True):
-    """The input of ReceiveMessage. `receive_request_attempt_id` has no effect (see docs/sqs.md)."""
+    """The input of ReceiveMessage."""
 
     attribute_names: list[str] = []
     message_system_attribute_names: list[str] = []

@@ -10,7 +10,7 @@ from services.broker.api.sqs import identifiers, inputs, messages
 from services.broker.api.sqs.attributes import MESSAGE_BYTES_MAX, VISIBILITY_S_MAX, WAIT_S_MAX, is_fifo
 from services.broker.api.sqs.errors import invalid_parameter, invalid_value, missing_parameter, sqs_error
 from services.broker.api.sqs.faults import injected_entry_errors
-from services.broker.api.sqs.identifiers import authorized_queue_name
+from services.broker.api.sqs.identifiers import authorized_reference
 from services.broker.api.sqs.inputs import Call
 from services.broker.node import BrokerNode
 from services.broker.queues.envelope import message_id
@@ -21,6 +21,7 @@ BATCH_ENTRIES_MAX = 10
 IN_FLIGHT_MAX = 120_000
 FILTER_NAMES_MAX = 100
 """The maximum number of attribute names and patterns in a ReceiveMessage request."""
+_is_attempt_id = re.compile(r"[!-~]{0,128}").fullmatch
 _is_entry_id = re.compile(r"[A-Za-z0-9_-]{1,80}").fullmatch
 
 Output = dict[str, Any]
@@ -36,6 +37,8 @@ class ReceivePlan(NamedTuple):
     lease_ms: int
     until_s: float
     """The time of the event loop at which the poll ends."""
+    attempt_id: str
+    """The ID with which the request can be repeated, or empty."""
 
 
 class MessageOperations:
@@ -46,7 +49,7 @@ class MessageOperations:
         self._queues = queues
 
     async def _find(self, call: Call, url: str, action: str) -> tuple[str, QueueRecord]:
-        name = authorized_queue_name(call, url, action)
+        name = await self._queues.locate(authorized_reference(call, url, action))
         queue = await self._queues.get_cached_queue(name)
         return name, queue.record
 
@@ -93,7 +96,7 @@ class MessageOperations:
 
     async def plan_receive(self, call: Call, request: inputs.ReceiveMessage) -> ReceivePlan:
         """Validates a request, which `Receiver` then executes."""
-        name = authorized_queue_name(call, request.queue_url, "read")
+        name = await self._queues.locate(authorized_reference(call, request.queue_url, "read"))
         queue = await self._queues.get_cached_queue(name)
         count = request.max_number_of_messages
         wait_s = request.wait_time_seconds
@@ -112,8 +115,14 @@ class MessageOperations:
         if queue.leased_count >= IN_FLIGHT_MAX:
             raise sqs_error("OverLimit", f"The queue has {IN_FLIGHT_MAX} messages in flight. Delete some of them.", 403)
         lease_ms = queue.record.settings.lease_ms if visibility_s is None else _visibility_ms(visibility_s)
+        attempt_id = request.receive_request_attempt_id if is_fifo(queue.record.attributes) else ""
+        if not _is_attempt_id(attempt_id):
+            reason = "It has at most 128 alphanumeric and punctuation characters."
+            raise invalid_value("ReceiveRequestAttemptId", attempt_id, reason)
+        if attempt_id and not await self._queues.supports_attempts():
+            attempt_id = ""
         call.caller.is_long_poll = wait_s > 0
-        return ReceivePlan(name, count, lease_ms, asyncio.get_running_loop().time() + wait_s)
+        return ReceivePlan(name, count, lease_ms, asyncio.get_running_loop().time() + wait_s, attempt_id)
 
     async def delete_message(self, call: Call, request: inputs.DeleteMessage) -> None:
         await self._update_one(call, request)

@@ -5,11 +5,12 @@ from typing import Any
 
 import msgspec
 
+from cluster.aws.regions import plain_name
 from cluster.replica.commands import CommandRefused
 from services.broker.api.sqs import inputs
 from services.broker.api.sqs.attributes import is_fifo
 from services.broker.api.sqs.errors import NON_EXISTENT_QUEUE, invalid_parameter, invalid_value, sqs_error
-from services.broker.api.sqs.identifiers import format_uuid, name_in_arn, queue_arn
+from services.broker.api.sqs.identifiers import format_uuid, name_in_arn, queue_arn, reference_in_arn
 from services.broker.api.sqs.inputs import Call
 from services.broker.queues.commands import MOVE_TASKS_MAX
 from services.broker.queues.mover import NO_DESTINATION
@@ -33,13 +34,16 @@ class MoveOperations:
         self._queues = queues
 
     async def _find(self, call: Call, parameter: str, arn: str, action: str) -> tuple[str, QueueRecord]:
-        if not (name := name_in_arn(arn)):
+        if not name_in_arn(arn):
             raise invalid_value(parameter, arn, "It must be the ARN of a queue.")
-        call.require(action, name)
+        reference = reference_in_arn(arn)
+        call.require(action, reference)
+        name = await self._queues.locate(reference, is_fresh=True)
         try:
             return name, (await self._queues.get_queue(name)).record
         except CommandRefused as error:
-            message = f"The resource that you specified for the {parameter} parameter doesn't exist."
+            elsewhere = self._queues.describe_other_regions(reference)
+            message = f"The resource that you specified for the {parameter} parameter doesn't exist{elsewhere}."
             raise sqs_error("ResourceNotFoundException", message, 404) from error
 
     async def start_message_move_task(self, call: Call, request: inputs.StartMessageMoveTask) -> Output:
@@ -84,7 +88,7 @@ class MoveOperations:
             destination = await self._queues.get_queue(name)
         except CommandRefused:
             arn_prefix, _, _ = queue_arn("", source.attributes).rpartition(":")
-            return f"{arn_prefix}:{name}"
+            return f"{arn_prefix}:{plain_name(name)}"
         return queue_arn(name, destination.record.attributes)
 
     async def cancel_message_move_task(self, call: Call, request: inputs.CancelMessageMoveTask) -> Output:

@@ -3,21 +3,23 @@
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from cluster.aws.regions import signing_region
+from cluster.aws.regions import plain_name, qualify
 from cluster.replica.commands import CommandRefused
 from services.broker.api.sqs import attributes, inputs
 from services.broker.api.sqs.denials import ADVICE, has_denial
 from services.broker.api.sqs.errors import invalid_parameter, invalid_value, missing_parameter, sqs_error, unavailable
 from services.broker.api.sqs.identifiers import (
-    authorized_queue_name,
+    authorized_reference,
     queue_arn,
     queue_name,
     queue_url,
+    reference_in_arn,
     require_own_account,
 )
 from services.broker.api.sqs.inputs import Call
@@ -45,7 +47,8 @@ class QueueOperations:
     async def create_queue(self, call: Call, request: inputs.CreateQueue) -> Output:
         if not (name := request.queue_name):
             raise missing_parameter("QueueName")
-        call.require("admin", name)
+        reference = qualify(call.region, name)
+        call.require("admin", reference)
         fifo = request.attributes.get("FifoQueue", "").lower() == "true"
         stem = name.removesuffix(".fifo") if fifo else name
         lacks_fifo_suffix = fifo and stem == name
@@ -55,19 +58,25 @@ class QueueOperations:
                 "only if the attribute FifoQueue is true."
             )
         wanted = attributes.normalize(request.attributes, fifo=fifo)
-        await self._reject_new_denial(name, request.attributes)
-        defaults = attributes.new_definition(name, signing_region(call.caller.http), fifo=fifo)
+        await self._reject_new_denial(reference, request.attributes)
+        defaults = attributes.new_definition(name, call.region, fifo=fifo)
         definition = _with_tags(attributes.with_attributes(defaults, wanted), request.tags)
-        await self._validate_dead_letter_queue(call, name, definition)
+        if target_arn := attributes.redrive_target_arn(wanted):
+            target = await self._find_dead_letter_queue(call, name, definition, target_arn)
+            definition = _with_dead_letter_queue(definition, target)
         if reason := self._node.disk_full_reason():
             raise unavailable(reason)
-        queue = await self._queues.define(name, definition)
+        queue = await self._queues.define_in_region(reference, definition)
         if attribute := attributes.first_difference(queue.record.definition, wanted):
             message = f"A queue already exists with the same name and a different value for attribute {attribute}"
             raise sqs_error("QueueNameExists", message)
-        return {"QueueUrl": queue_url(call, name)}
+        return {"QueueUrl": queue_url(call, await self._queues.locate(reference))}
 
-    async def _reject_new_denial(self, name: str, wanted: dict[str, str]) -> None:
+    async def _locate(self, call: Call, url: str, action: str) -> str:
+        """Returns the stored name of the queue of a URL, if the caller may perform `action` on it."""
+        return await self._queues.locate(authorized_reference(call, url, action), is_fresh=action == "admin")
+
+    async def _reject_new_denial(self, reference: str, wanted: dict[str, str]) -> None:
         """Rejects a queue policy with a Deny statement in a cluster with users, because policies are not enforced.
 
         The policy that the queue already has is accepted, because applications declare their queues at each start.
@@ -78,83 +87,98 @@ class QueueOperations:
         if not has_denial(policy):
             return
         with suppress(CommandRefused):
-            queue = await self._queues.get_queue(name)
+            queue = await self._queues.get_queue(await self._queues.locate(reference))
             if queue.record.attributes.get("Policy") == policy:
                 return
         raise sqs_error("InvalidAttributeValue", f"A Deny in a queue policy is not enforced; {ADVICE}.")
 
-    async def _validate_dead_letter_queue(self, call: Call, source: str, definition: QueueDefinition) -> None:
-        if not (name := definition.policy.dead_letter_queue):
-            return
-        call.require("write", name)
+    async def _find_dead_letter_queue(self, call: Call, source: str, definition: QueueDefinition, arn: str) -> str:
+        """Returns the stored name of the target of a redrive policy, if it is a valid target."""
+        reference = reference_in_arn(arn)
+        call.require("write", reference)
+        name = await self._queues.locate(reference, is_fresh=True)
         policy = attributes.settable_attributes(definition)["RedrivePolicy"]
         try:
-            target = (await self._queues.get_queue(name)).record.definition
+            target = (await self._queues.get_queue(name)).record
         except CommandRefused as error:
-            raise invalid_value("RedrivePolicy", policy, "Dead letter target does not exist.") from error
+            elsewhere = self._queues.describe_other_regions(reference)
+            raise invalid_value("RedrivePolicy", policy, f"Dead letter target does not exist{elsewhere}.") from error
+        if not self._queues.regions.lists(call.region, target.region):
+            raise invalid_value("RedrivePolicy", policy, "Dead-letter target must be in same region as the source.")
         if attributes.is_fifo(target.attributes) != attributes.is_fifo(definition.attributes):
             raise invalid_value("RedrivePolicy", policy, "Dead-letter queue must be same type of queue as the source.")
-        if not attributes.allows_redrive_from(target, source):
+        if not attributes.allows_redrive_from(target.definition, source):
             raise invalid_value("RedrivePolicy", policy, "The target's RedriveAllowPolicy does not allow this queue.")
+        return name
 
     async def get_queue_url(self, call: Call, request: inputs.GetQueueUrl) -> Output:
         if not (name := request.queue_name):
             raise missing_parameter("QueueName")
-        _require_any_access(call, name)
+        reference = qualify(call.region, name)
+        _require_any_access(call, reference)
         require_own_account(request.owner, name)
-        await self._queues.get_queue(name)
-        return {"QueueUrl": queue_url(call, name)}
+        stored_name = await self._queues.locate(reference)
+        await self._queues.get_queue(stored_name)
+        return {"QueueUrl": queue_url(call, stored_name)}
 
     async def list_queues(self, call: Call, request: inputs.ListQueues) -> Output:
-        all_names = await self._queues.list_queues()
-        names = [name for name in all_names if name.startswith(request.queue_name_prefix)]
+        queues = await self._queues.list_queues()
+        is_listed = partial(self._queues.regions.lists, call.region)
+        in_region = [name for name, queue in queues.items() if is_listed(queue.record.region)]
+        names = [name for name in in_region if plain_name(name).startswith(request.queue_name_prefix)]
         page = _page(call, "QueueUrls", names, request)
         return {key: value for key, value in page.items() if value}
 
     async def list_dead_letter_source_queues(self, call: Call, request: inputs.ListDeadLetterSourceQueues) -> Output:
-        name = authorized_queue_name(call, request.queue_url, "read")
+        name = await self._locate(call, request.queue_url, "read")
         await self._queues.get_queue(name)
         return _page(call, "queueUrls", await self._queues.dead_letter_sources(name), request)
 
     async def delete_queue(self, call: Call, request: inputs.QueueInput) -> None:
-        await self._queues.propose(DeleteQueue(authorized_queue_name(call, request.queue_url, "admin")))
+        name = await self._locate(call, request.queue_url, "admin")
+        await self._queues.propose(DeleteQueue(name))
 
     async def purge_queue(self, call: Call, request: inputs.QueueInput) -> None:
-        await self._queues.reset(authorized_queue_name(call, request.queue_url, "admin"))
+        await self._queues.reset(await self._locate(call, request.queue_url, "admin"))
 
     async def get_queue_attributes(self, call: Call, request: inputs.GetQueueAttributes) -> Output:
-        name = queue_name(request.queue_url)
-        _require_any_access(call, name)
+        reference = qualify(call.region, queue_name(request.queue_url))
+        _require_any_access(call, reference)
+        name = await self._queues.locate(reference)
         queue = await self._queues.get_queue(name)
         selected = attributes.select_attributes(name, queue, request.attribute_names, self._node.now_ms())
         return {"Attributes": selected} if selected else {}
 
     async def set_queue_attributes(self, call: Call, request: inputs.SetQueueAttributes) -> None:
-        name = authorized_queue_name(call, request.queue_url, "admin")
+        name = await self._locate(call, request.queue_url, "admin")
         await self._reject_new_denial(name, request.attributes)
+
+        target = ""
 
         def change(definition: QueueDefinition) -> QueueDefinition:
             wanted = attributes.normalize(request.attributes, fifo=attributes.is_fifo(definition.attributes))
-            return attributes.with_attributes(definition, wanted)
+            changed = attributes.with_attributes(definition, wanted)
+            return _with_dead_letter_queue(changed, target) if target else changed
 
-        if "RedrivePolicy" in request.attributes:
+        if request.attributes.get("RedrivePolicy"):
             queue = await self._queues.get_queue(name)
             changed = change(queue.record.definition)
-            await self._validate_dead_letter_queue(call, name, changed)
+            target_arn = attributes.redrive_target_arn(attributes.settable_attributes(changed))
+            target = await self._find_dead_letter_queue(call, name, changed, target_arn)
         await self._queues.redefine(name, change)
 
     async def list_queue_tags(self, call: Call, request: inputs.QueueInput) -> Output:
-        name = authorized_queue_name(call, request.queue_url, "read")
+        name = await self._locate(call, request.queue_url, "read")
         queue = await self._queues.get_queue(name)
         tags = queue.record.tags
         return {"Tags": tags} if tags else {}
 
     async def tag_queue(self, call: Call, request: inputs.TagQueue) -> None:
-        name = authorized_queue_name(call, request.queue_url, "admin")
+        name = await self._locate(call, request.queue_url, "admin")
         await self._queues.redefine(name, lambda definition: _with_tags(definition, definition.tags | request.tags))
 
     async def untag_queue(self, call: Call, request: inputs.UntagQueue) -> None:
-        name = authorized_queue_name(call, request.queue_url, "admin")
+        name = await self._locate(call, request.queue_url, "admin")
         removed = set(request.tag_keys)
 
         def remove_tags(definition: QueueDefinition) -> QueueDefinition:
@@ -164,7 +188,7 @@ class QueueOperations:
         await self._queues.redefine(name, remove_tags)
 
     async def add_permission(self, call: Call, request: inputs.AddPermission) -> None:
-        name = authorized_queue_name(call, request.queue_url, "admin")
+        name = await self._locate(call, request.queue_url, "admin")
         if not _is_name(request.label):
             raise invalid_value(
                 "Label", request.label, "It has 1 to 80 alphanumeric characters, hyphens or underscores."
@@ -196,7 +220,7 @@ class QueueOperations:
                 raise invalid_value("Label", request.label, "can't find label.")
             return remaining
 
-        await self._change_statements(authorized_queue_name(call, request.queue_url, "admin"), remove)
+        await self._change_statements(await self._locate(call, request.queue_url, "admin"), remove)
 
     async def _change_statements(self, name: str, edit: Callable[[list[Any]], list[Any]]) -> None:
         """Edits the statements of a queue's Policy attribute. A policy without statements is removed."""
@@ -225,6 +249,10 @@ def _require_any_access(call: Call, name: str) -> None:
         call.require("read", name)
 
 
+def _with_dead_letter_queue(definition: QueueDefinition, stored_name: str) -> QueueDefinition:
+    return replace(definition, policy=replace(definition.policy, dead_letter_queue=stored_name))
+
+
 def _with_tags(definition: QueueDefinition, tags: dict[str, str]) -> QueueDefinition:
     if reason := tags_error(tags):
         raise invalid_parameter(f"The tags are invalid: {reason}.")
@@ -234,12 +262,13 @@ def _with_tags(definition: QueueDefinition, tags: dict[str, str]) -> QueueDefini
 def _page(
     call: Call, key: str, names: Iterable[str], request: inputs.ListQueues | inputs.ListDeadLetterSourceQueues
 ) -> Output:
-    """Returns one page of the URLs of the sorted `names` that the caller may access. The token is the last name."""
+    """Returns one page of the URLs of the `names` that the caller may access. The token is the last name."""
     limit = RESULTS_MAX if request.max_results is None else request.max_results
     if not 1 <= limit <= RESULTS_MAX:
         raise invalid_value("MaxResults", limit, f"Must be between 1 and {RESULTS_MAX}.")
-    remaining = [name for name in names if name > request.next_token and _has_any_access(call, name)]
-    output: Output = {key: [queue_url(call, name) for name in remaining[:limit]]}
+    stored_names = {plain_name(name): name for name in names}
+    remaining = [name for name in sorted(stored_names) if name > request.next_token and _has_any_access(call, name)]
+    output: Output = {key: [queue_url(call, stored_names[name]) for name in remaining[:limit]]}
     if request.max_results is not None and len(remaining) > limit:
         output["NextToken"] = remaining[limit - 1]
     return output

@@ -93,7 +93,7 @@ class Receiver:
         while True:
             queue = await self._queues.get_cached_queue(plan.name)
             injector = caller.operation.pipeline.fault_injector
-            if not queue.has_ready_message or injector is None:
+            if not self._queues.has_deliveries(queue, plan.attempt_id) or injector is None:
                 return None
             if not turns.reserved or queue.ready_count >= turns.reserved + plan.messages_max:
                 break
@@ -101,7 +101,8 @@ class Receiver:
         with ExitStack() as turn:
             turns.reserved += plan.messages_max
             turn.callback(turns.end, plan.messages_max)
-            caller.available = min(plan.messages_max, queue.ready_count)
+            repeated_count = self._queues.repeatable_count(queue, plan.attempt_id)
+            caller.available = repeated_count or min(plan.messages_max, queue.ready_count)
             caller.turn = turn
             return await execute_with_fault(injector, caller, execute)
 
@@ -109,7 +110,7 @@ class Receiver:
         self, plan: ReceivePlan, count: int, before_lease: Callable[[], None]
     ) -> Awaitable[list[DeliveredMessage]]:
         wait_s = max(0.0, plan.until_s - asyncio.get_running_loop().time())
-        return self._queues.receive_batched(plan.name, count, plan.lease_ms, wait_s, before_lease)
+        return self._queues.receive_batched(plan.name, count, plan.lease_ms, wait_s, before_lease, plan.attempt_id)
 
     async def _take(self, call: Call, plan: ReceivePlan) -> list[DeliveredMessage]:
         """Leases the messages that a poll has found, and produces `partial` and `duplicate`."""
@@ -122,7 +123,9 @@ class Receiver:
         try:
             if not count:
                 return []
-            delivered = await self._queues.receive_batched(plan.name, count, plan.lease_ms, 0.0, authorize)
+            delivered = await self._queues.receive_batched(
+                plan.name, count, plan.lease_ms, 0.0, authorize, plan.attempt_id
+            )
         finally:
             caller.end_turn()
         if not delivered and caller.is_long_poll:  # A consumer at another broker was faster.

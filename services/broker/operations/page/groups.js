@@ -14,6 +14,6 @@ export default function show(page) {
     load: (part, signal) => page.call("groups", { ...part, topic, contains: page.parameter("contains") }, signal),
     columns: [["Group", row => groupName(row.name)], ["Type", row => row.type], ["State", row => row.state],
       ["Members", row => count(row.members)], ["Partitions", row => count(row.partitions)], ["Lag", row => count(row.lag)]],
-    href: row => page.url("group", { group: row.name, contains: topic }),
+    href: row => page.url("group", { group: row.name, topic }),
   }));
 }

@@ -14,7 +14,7 @@ export default function show(page) {
     load: (part, signal) => page.call("partitions", { ...part, topic }, signal),
     columns: [["Partition", row => row.number], ["Leader", row => row.leader || "none"], ["First offset", row => row.start],
       ["End offset", row => row.end], ["Retained offsets", row => count(BigInt(row.end) - BigInt(row.start))]],
-    href: row => page.url("records", { topic, partition: row.number }),
+    href: row => !page.isReader && page.url("records", { topic, partition: row.number }),
   });
   page.element.append(topicHeading(page), filterBar(page, [], () => list.refresh()), list.element);
   list.restart();

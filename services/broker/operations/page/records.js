@@ -151,7 +151,7 @@ export default function show(page) {
     load: (part, signal) => page.call("records", { ...part, ...searchParameters(page) }, signal),
     columns: [["Offset", row => row.offset], ["Partition", row => row.partition], ["Time (UTC)", row => timeText(row.timestamp_ms)],
       ["Key", row => row.key && !row.control ? previewValue(row.key) : ""], ["Value", valueCell], ["Headers", row => row.header_count || ""]],
-    id: recordId,
+    id: !page.isReader && recordId,
     selection: "record",
     onSelect: () => detail.refresh(),
   });
@@ -176,7 +176,7 @@ export default function show(page) {
     if (!page.parameter("follow")) list.restart();
   }));
   const filters = filterBar(page, FILTERS, restart, produce);
-  page.element.append(topicHeading(page), filters, workspace(list, detail));
+  page.element.append(topicHeading(page), page.isReader ? "" : filters, workspace(list, detail));
   restart();
   detail.refresh();
 }

@@ -8,7 +8,6 @@ from msgspec import Meta, Struct
 
 from net.http import HttpError
 from plugin.page_calls import VALUE_BYTES_MAX, CallContext
-from services.cache.arguments import parse_float
 from services.cache.operations.browsing.connection import Command, Connection, raise_first_error
 from services.cache.operations.browsing.reads import (
     CollectionType,
@@ -20,7 +19,8 @@ from services.cache.operations.browsing.reads import (
 )
 from services.cache.operations.browsing.search import digest_of, id_of, resolve
 from services.cache.operations.browsing.sources import Collection, Keys
-from services.cache.reply import CommandError
+from services.cache.protocol.arguments import parse_float
+from services.cache.protocol.reply import CommandError
 
 ATTEMPTS_MAX = 5
 """The attempts of a transaction. WATCH also aborts it when another element of the key changes."""

@@ -95,6 +95,8 @@ class ElementRow(Struct):
 
 def open_database(context: CallContext, request: InDatabase) -> AbstractAsyncContextManager[Connection]:
     """Connects with the caller's credentials. An anonymous visitor does not get the cache's password."""
+    if context.is_reader and (request.database or configured_password(context.api)):
+        raise HttpError(403, "without the admin role, single sign-on reads only database 0 of a cache with no password")
     secret = context.token or ""
     if not secret and context.may_read_protected_data:
         secret = configured_password(context.api)
@@ -128,7 +130,8 @@ async def list_databases(context: CallContext, _: InDatabase) -> list[tuple[int,
     """Returns the number and the key count of each database that has keys."""
     async with open_database(context, InDatabase()) as connection:
         text = await connection.run("INFO", "keyspace")
-    return [(int(number), int(keys)) for number, keys in re.findall(rb"db(\d+):keys=(\d+)", text)]
+    databases = [(int(number), int(keys)) for number, keys in re.findall(rb"db(\d+):keys=(\d+)", text)]
+    return [(number, keys) for number, keys in databases if number == 0 or not context.is_reader]
 
 
 async def list_keys(context: CallContext, request: ListKeys) -> ListPage[KeyRow]:
@@ -183,7 +186,7 @@ async def get_key(context: CallContext, request: OfKey) -> KeyRow:
             raise HttpError(404, "the key does not exist")
         row = rows[0]
         if row.type == "string":
-            read = [("MULTI",), ("GETRANGE", key, 0, VALUE_BYTES_MAX - 1), ("STRLEN", key), ("EXEC",)]
+            read = [("MULTI",), ("GETRANGE", key, 0, context.value_bytes_max - 1), ("STRLEN", key), ("EXEC",)]
             *_, replies = await connection.run_all(read)
             raise_first_error(replies)
             data, row.length = replies
@@ -205,7 +208,9 @@ def _element_row(element: Element, values_max: int, bytes_max: int, *, has_versi
 
 
 async def list_elements(context: CallContext, request: ListElements) -> ListPage[ElementRow]:
-    """Searches the names and values of a collection."""
+    """Searches the names and values of a collection. A reader gets only the first page."""
+    if context.is_reader and (request.contains or request.cursor):
+        raise HttpError(403, "searching a collection requires a login with a user name and password, or the admin role")
     async with open_database(context, request) as connection:
         key = await resolve(Keys(connection), request.key)
         source = Collection(connection, key, request.type)
@@ -214,6 +219,8 @@ async def list_elements(context: CallContext, request: ListElements) -> ListPage
         _element_row(element, ROW_VALUES_MAX, PREVIEW_BYTES, has_version=request.type == "list")
         for element in page.rows
     ]
+    if context.is_reader and page.next:
+        return ListPage(rows, note="Your role shows only the first elements.")
     return ListPage(rows, page.next, page.scanned)
 
 

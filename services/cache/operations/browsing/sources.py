@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from net.http import HttpError
-from services.cache.glob import linear_superset, matcher
+from services.cache.algorithms.glob import linear_superset, matcher
 from services.cache.operations.browsing.connection import Connection
 
 START = "0"

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 
-from services.cache.arguments import format_float
 from services.cache.commands.table import Argv
+from services.cache.protocol.arguments import format_float
 from services.cache.rdb.files import KeyRecord
 from services.cache.rdb.values import encode_dump
 from services.cache.values.hash import ExpiringHash, Hash

@@ -96,6 +96,7 @@ def migrate(
         with _report_incomplete_on_error():
             control = stack.enter_context(closing(Connection(url, tls, "the source")))
             _ReplicationFollower(control, stream, target, report).run(cut_over=cut_over)
+            target.require_no_eviction()
         source_keys = count_keys(control)
         cache_keys = target.count_keys()
     report.finish(
@@ -148,7 +149,7 @@ def _load_snapshot(
             report.keys += 1
         if report.is_progress_due:
             report.print(f"Loading: {100 * snapshot.position // snapshot.size}%, {report.keys:,} keys")
-    target.drain()
+    target.require_no_eviction()
 
 
 class _ReplicationFollower:
@@ -210,6 +211,7 @@ class _ReplicationFollower:
             self._apply(argv)
         if report.is_progress_due:
             target.suspend_expiry()
+            target.require_no_eviction()
             lag = max(self._source_offset() - stream.offset, 0)  # This also keeps the connection from timing out.
             report.print(f"Following: {report.commands:,} commands applied, {lag:,} bytes behind")
         target.drain()

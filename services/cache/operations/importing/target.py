@@ -5,6 +5,7 @@ from contextlib import suppress
 
 from plugin.errors import OperatorError
 from services.cache.commands.table import Argv
+from services.cache.keyspace.memory import KEY_BYTES
 from services.cache.operations.importing.connection import Connection, TlsFiles
 
 BATCH_COMMANDS_MAX = 1000
@@ -33,6 +34,7 @@ class ImportTarget:
         try:
             if self._connection.execute(b"COMMAND", b"INFO", b"IMPORT") == [None]:
                 raise OperatorError(f"{self.name} is not an Orrery cache that supports imports; check --to", code=2)
+            self._initial_evictions = self._count_evictions()
         except OperatorError:
             self._connection.close()
             raise
@@ -45,6 +47,22 @@ class ImportTarget:
         """Raises OperatorError if the cache has keys."""
         if count := self.count_keys():
             raise OperatorError(f"{self.name} has {count:,} keys; use --flush to delete them or --merge to keep them")
+
+    def require_no_eviction(self) -> None:
+        """Raises OperatorError if the cache has evicted keys during the import, or is about to."""
+        self.drain()
+        if self._transaction is not None:
+            return  # INFO would only be queued.
+        memory = self._connection.info(b"memory")
+        limit_bytes = int(memory["maxmemory"])
+        may_evict = limit_bytes > 0 and memory["maxmemory_policy"] != "noeviction"
+        is_full = int(memory["used_memory"]) + KEY_BYTES > limit_bytes
+        has_evicted = self._count_evictions() > self._initial_evictions
+        if has_evicted or (may_evict and is_full):
+            raise OperatorError(f"{self.name} evicts keys, because the data exceeds its maxmemory; raise that limit")
+
+    def _count_evictions(self) -> int:
+        return int(self._connection.info(b"stats")["evicted_keys"])
 
     def flush_all(self) -> None:
         self._enqueue((b"FLUSHALL",))

@@ -22,12 +22,13 @@ function viewers(type, { name, values, value_count: total }) {
 /** Returns the elements that show the collection `key`. `onChange` reloads the key. */
 export function collectionView(page, call, key, onChange) {
   const { type } = key, { noun, columns, fields, content } = TYPES[type], target = { key: key.id, type };
+  const elementId = row => type === "list" ? `${row.id}:${row.version}` : row.id;  // An index alone can come to name another element.
   const list = new DataList(page, {
     label: "Elements",
     empty: "There are no elements.",
     load: (part, signal) => call("list_elements", { ...part, ...target, contains: parseBytes(page.parameter("contains")) }, signal),
     columns,
-    id: row => type === "list" ? `${row.id}:${row.version}` : row.id,  // An index alone can come to name another element.
+    id: !page.isReader && elementId,
     selection: "element",
     onSelect: () => detail.refresh().then(() => detail.element.scrollIntoView({ block: "nearest" })),
   });
@@ -61,5 +62,6 @@ export function collectionView(page, call, key, onChange) {
   });
   list.restart();
   detail.refresh();
-  return [detail.element, filterBar(page, [{ name: "contains", label: "Element contains" }], () => list.restart(), add), list.element];
+  const filters = filterBar(page, [{ name: "contains", label: "Element contains" }], () => { list.restart(); detail.refresh(); }, add);
+  return page.isReader ? [list.element] : [detail.element, filters, list.element];
 }

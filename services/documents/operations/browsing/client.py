@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from cluster.aws.protocols import JSON_1_0
-from cluster.spec import AWS_REGION
+from cluster.aws.regions import NO_REGION, split_reference
 from net.http import BadResponse, HttpError, parse_url
 from net.s3.signature import Credentials, signing_headers
 from plugin.page_calls import CallContext
@@ -19,7 +19,9 @@ _STATUSES = {"ConditionalCheckFailedException": 409, "ResourceNotFoundException"
 class DynamoDb:
     """Sends requests with the caller's credentials to the running node with the fewest faults."""
 
-    def __init__(self, context: CallContext) -> None:
+    def __init__(self, context: CallContext, stored_name: str) -> None:
+        """Creates a client for the region of a table."""
+        self._region = split_reference(stored_name)[0] or NO_REGION
         api = context.api
         variables = context.aws_variables()
         node = min(api.live_nodes(), key=lambda each: api.rank(each.name), default=None)
@@ -38,7 +40,7 @@ class DynamoDb:
         headers = {"host": self._url.authority, "content-type": JSON_1_0, "x-amz-target": f"DynamoDB_20120810.{action}"}
         headers["x-amz-content-sha256"] = sha256(body).hexdigest()
         headers |= signing_headers(
-            self._credentials, AWS_REGION, "POST", "/", {}, headers, time.time(), service="dynamodb"
+            self._credentials, self._region, "POST", "/", {}, headers, time.time(), service="dynamodb"
         )
         async with await self._http.request("POST", self._url, list(headers.items()), body) as reply:
             while chunk := await reply.stream.read(CHUNK_BYTES):

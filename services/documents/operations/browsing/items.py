@@ -6,6 +6,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct
 
+from cluster.aws.regions import plain_name
 from net.http import HttpError
 from plugin.page_calls import CallContext
 from services.documents.operations.browsing.client import DynamoDb
@@ -16,8 +17,6 @@ from services.documents.operations.browsing.tables import OfTable, read_indexes
 
 ATTRIBUTES_MAX = 200
 """The most attributes in the summary of an item. Its JSON has all of them."""
-EXPECTED_ATTRIBUTES_MAX = 1000
-"""The service's limit on the entries of `Expected`."""
 TEXT_CHARACTERS_MAX = 4 << 20
 """The longest text that is parsed. The JSON of an item of 400 KB can be about ten times as long as the item."""
 KEY_CHARACTERS_MAX = 32 << 10
@@ -130,14 +129,16 @@ async def _write_if_expected(client: DynamoDb, action: str, conflict: str, **fie
 
 
 async def _read_item(client: DynamoDb, table: str, key: dict[str, Any]) -> dict[str, Any] | None:
-    response: dict[str, dict[str, Any]] = await client.request("GetItem", TableName=table, Key=key, ConsistentRead=True)
+    response: dict[str, dict[str, Any]] = await client.request(
+        "GetItem", TableName=plain_name(table), Key=key, ConsistentRead=True
+    )
     return response.get("Item")
 
 
 async def get_item(context: CallContext, asked: OfItem) -> _ItemDetails:
     """Returns a whole item, with the key first and one attribute on each line."""
     key = _parse(asked.key)
-    item = await _read_item(DynamoDb(context), asked.table, key)
+    item = await _read_item(DynamoDb(context, asked.table), asked.table, key)
     if item is None:
         raise HttpError(404, "the item does not exist")
     return await asyncio.to_thread(_describe_item, key, item)
@@ -162,12 +163,14 @@ def _join_lines(members: list[str]) -> str:
 
 async def create_item(context: CallContext, asked: CreateItem) -> str:
     """Stores an item unless its key exists, and returns its ID."""
-    client = DynamoDb(context)
+    client = DynamoDb(context, asked.table)
     item = await _parse_item(asked.text, is_plain=asked.is_plain)
     table, *_ = await read_indexes(client, asked.table)
     expected = {table.key_names[0]: {"Exists": False}}
     conflict = "an item with this key already exists"
-    await _write_if_expected(client, "PutItem", conflict, TableName=asked.table, Item=item, Expected=expected)
+    await _write_if_expected(
+        client, "PutItem", conflict, TableName=plain_name(asked.table), Item=item, Expected=expected
+    )
     return item_id(item, table)
 
 
@@ -183,21 +186,12 @@ async def update_item(context: CallContext, asked: UpdateItem) -> None:
         return
     updates = {name: {"Action": "PUT", "Value": new[name]} if name in new else {"Action": "DELETE"} for name in changed}
     expected = {name: {"Value": old[name]} if name in old else {"Exists": False} for name in (*key, *changed)}
-    fields = {"TableName": asked.table, "Key": key, "AttributeUpdates": updates, "Expected": expected}
-    await _write_if_expected(DynamoDb(context), "UpdateItem", _CHANGED, **fields)
+    fields = {"TableName": plain_name(asked.table), "Key": key, "AttributeUpdates": updates, "Expected": expected}
+    await _write_if_expected(DynamoDb(context, asked.table), "UpdateItem", _CHANGED, **fields)
 
 
 async def delete_item(context: CallContext, asked: DeleteItem) -> None:
-    """Deletes an item if it is the one that the user has seen.
-
-    A condition cannot exclude additional attributes, so the item is also read and compared just before the deletion.
-    """
-    client = DynamoDb(context)
-    key = _parse(asked.key)
+    """Deletes an item if it is the one that the user has seen."""
     seen = await _parse_item(asked.original)
-    current = await _read_item(client, asked.table, key)
-    if current is not None and current != seen:  # The condition rejects a missing item.
-        raise HttpError(409, _CHANGED)
-    expected = {name: {"Value": value} for name, value in list(seen.items())[:EXPECTED_ATTRIBUTES_MAX]}
-    fields = {"TableName": asked.table, "Key": key, "Expected": expected}
-    await _write_if_expected(client, "DeleteItem", _CHANGED, **fields)
+    fields = {"TableName": plain_name(asked.table), "Key": _parse(asked.key), "OrreryExpectedItem": seen}
+    await _write_if_expected(DynamoDb(context, asked.table), "DeleteItem", _CHANGED, **fields)

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
+from cluster.aws.regions import plain_name
 from net.http import HttpError
 from plugin.page_calls import PAGE_ROWS, SEARCH_S, CallContext, ListPage
 from services.documents.operations.browsing.client import DynamoDb
@@ -77,7 +78,7 @@ def _select(asked: ListItems, index: Index) -> dict[str, object]:
     if asked.filter.strip():
         # The line break ends a comment. The last term is always true; it prevents `((...))`, which DynamoDB rejects.
         conditions.append(f"({asked.filter}\nAND {_quote(index.key_names[0])} IS NOT MISSING)")
-    source = ".".join(_quote(name) for name in (asked.table, asked.index) if name)
+    source = ".".join(_quote(name) for name in (plain_name(asked.table), asked.index) if name)
     statement = f"SELECT * FROM {source}"  # noqa: S608 - quoted
     if conditions:
         statement += " WHERE " + " AND ".join(conditions)
@@ -108,7 +109,7 @@ def _item_rows(items: list[dict[str, Any]], table: Index, index: Index) -> list[
 
 async def list_items(context: CallContext, asked: ListItems) -> ListPage[_ItemRow]:
     """Returns matching items. A response with too many is requested again, because a token cannot point into it."""
-    client = DynamoDb(context)
+    client = DynamoDb(context, asked.table)
     indexes = await read_indexes(client, asked.table)
     index = next((candidate for candidate in indexes if candidate.name == asked.index), None)
     if index is None:

@@ -4,6 +4,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct
 
+from cluster.aws.regions import plain_name
 from plugin.page_calls import PAGE_ROWS, CallContext, ListPage
 from services.documents.operations.browsing.client import DynamoDb
 
@@ -72,7 +73,7 @@ def _parse_index(description: Any, kind: str, types: dict[str, str]) -> Index:
 
 async def read_indexes(client: DynamoDb, table: str) -> list[Index]:
     """Returns a table, followed by its indexes."""
-    description = (await client.request("DescribeTable", TableName=table))["Table"]
+    description = (await client.request("DescribeTable", TableName=plain_name(table)))["Table"]
     types = {each["AttributeName"]: each["AttributeType"] for each in description["AttributeDefinitions"]}
     return [
         _parse_index(description, "table", types),
@@ -83,4 +84,4 @@ async def read_indexes(client: DynamoDb, table: str) -> list[Index]:
 
 async def describe_table(context: CallContext, asked: OfTable) -> list[Index]:
     """Returns the keys of a table and its indexes."""
-    return await read_indexes(DynamoDb(context), asked.table)
+    return await read_indexes(DynamoDb(context, asked.table), asked.table)

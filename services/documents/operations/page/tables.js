@@ -14,7 +14,7 @@ export default function show(page) {
     columns: [["Table", row => row.name], ["Key", row => row.key_attributes.join(", ")],
       ["Indexes", row => row.indexes.map(index => index.name).join(", ")], ["Items", row => count(row.item_count)],
       ["Size", row => bytes(Number(row.size_bytes))], ["TTL attribute", row => row.ttl_attribute], ["Status", row => row.status]],
-    href: row => page.url("tables", { table: row.name }),
+    href: row => !page.isReader && page.url("tables", { table: row.name }),
   });
   page.element.append(filterBar(page, [{ name: "contains", label: "Name contains" }], () => list.restart()), list.element);
   list.restart();

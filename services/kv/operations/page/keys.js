@@ -45,8 +45,8 @@ export default function show(page) {
       list.select(parseBytes(key));
       list.refresh();
     }));
-  const filters = filterBar(page, [{ name: "prefix", label: "Prefix" }, { name: "contains", label: "Key contains" }], () => list.restart(), create);
+  const reload = () => { list.restart(); detail.refresh(); };
+  const filters = filterBar(page, [{ name: "prefix", label: "Prefix" }, { name: "contains", label: "Key contains" }], reload, create);
   page.element.append(filters, workspace(list, detail));
-  list.restart();
-  detail.refresh();
+  reload();
 }

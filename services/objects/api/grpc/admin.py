@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import TypeAlias
 
 from google.protobuf.message import Message
@@ -154,9 +154,7 @@ async def _object_key(metadata: Metadata, entry: BlobIndexEntry, upload_keys: di
     if not (upload := keys.upload_id_of(entry.place)):
         return keys.object_key_of(entry.place)
     if upload not in upload_keys:
-        upload_keys[upload] = ""
-        with suppress(S3Error):  # A member of release 0.4 rejects the query.
-            upload_keys[upload] = await metadata.query(GetCompletedUploadKey(bucket=entry.bucket, upload=upload))
+        upload_keys[upload] = await metadata.query(GetCompletedUploadKey(bucket=entry.bucket, upload=upload))
     return upload_keys[upload]
 
 

@@ -5,6 +5,7 @@ from ipaddress import AddressValueError, IPv4Address
 
 from cluster.aws.regions import signing_region
 from cluster.aws.sts import ACCOUNT_ID
+from cluster.spec import AWS_REGION
 from services.objects.access.acl import decode, has_grant_headers
 from services.objects.access.authorization import ACL, is_denied_by_policy
 from services.objects.access.ownership import SETTING as OWNERSHIP
@@ -117,7 +118,7 @@ async def _create_bucket(call: S3Request) -> S3Response:
         raise S3Error.access_denied("s3:CreateBucket", call.bucket)
     check_bucket_name(call.bucket)
     constraint, tags = _parse_bucket_configuration(await call.read_document())
-    region = chosen_region(constraint, signing_region(call.http))
+    region = chosen_region(constraint, signing_region(call.http) or AWS_REGION)
     _check_namespace(call, region or call.store.region)
     lock_header = call.headers.get("x-amz-bucket-object-lock-enabled", "").lower()
     if lock_header not in ("", "true", "false"):

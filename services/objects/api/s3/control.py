@@ -6,7 +6,6 @@ from cluster.aws.sts import ACCOUNT_ID
 from services.objects.access.request import ConditionContext
 from services.objects.api.s3.operation import XML, ResourceLevel, S3Operation, S3Request, S3Response
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.features import CONDITIONAL_SETTINGS
 from services.objects.metadata.buckets import CompareAndSetBucketSetting, GetBucket
 from services.objects.records import Bucket
 from services.objects.rules.tagging import (
@@ -79,9 +78,6 @@ async def _untag_resource(call: S3Request) -> S3Response:
 
 async def _change_tags(call: S3Request, change: Callable[[Mapping[str, str]], Iterable[tuple[str, str]]]) -> S3Response:
     """Replaces the bucket's tags by the result of `change`, without losing concurrent changes. Raises S3Error."""
-    if not await call.store.supports(CONDITIONAL_SETTINGS):
-        message = "This operation is available once all members have been upgraded. Use PutBucketTagging."
-        raise S3Error(ErrorCode.METHOD_NOT_ALLOWED, message)
     for _ in range(ATTEMPTS_MAX):
         bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
         call.reject_if_newer_bucket(bucket)

@@ -10,7 +10,7 @@ than `MaxKeys`. Failed keys of DeleteObjects are reported in aws-sdk-java's issu
 """
 
 from collections.abc import AsyncIterator, Sequence
-from typing import cast
+from typing import ClassVar, cast
 
 from msgspec.structs import replace
 
@@ -19,6 +19,7 @@ from cluster.pipeline.faults.fault import Fault
 from cluster.pipeline.faults.http import Execute, HttpFaultSupport
 from cluster.pipeline.faults.rule import DELAY, DROP_REQUEST, DUPLICATE, ERROR, ERROR_AFTER, PARTIAL, FaultKind
 from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.log_entry import Role
 from cluster.pipeline.outcomes import OK
 from net.http import BodyStream, HttpError, Response
 from net.http.body import ConnectionDropped
@@ -27,7 +28,6 @@ from net.http.outbound import close_body
 from services.objects.api.s3.operation import ResourceLevel, S3Request
 from services.objects.api.s3.operations import OPERATIONS
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.metrics import SPECIFIED_NAMES
 from services.objects.notifications.configuration import SETTING, decode_rules
 from services.objects.records import Versioning
 
@@ -66,11 +66,12 @@ class EmbeddedError(Exception):
 class S3FaultSupport(HttpFaultSupport):
     """The faults of S3. The listings and DeleteObjects produce `partial` themselves."""
 
+    roles: ClassVar = {"HeadObject": Role.PROBE}
     operations_without_resources = frozenset({"ListBuckets"})
 
     def __init__(self) -> None:
         self._delayed_bodies = BodyBudget(DELAYED_BYTES_MAX)
-        levels = [(SPECIFIED_NAMES.get(route.name, route.name), route.level) for route in OPERATIONS]
+        levels = [(route.name, route.level) for route in OPERATIONS]
         self._object_operations = {name for name, level in levels if level is ResourceLevel.OBJECT}
         self._bucket_operations = {name for name, level in levels if level is ResourceLevel.BUCKET}
         self._bucket_operations -= {"DeleteObjects", "PostObject"}  # Their bodies name keys.

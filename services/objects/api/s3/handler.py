@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, find_query_action
-from cluster.aws.sigv4 import SignatureError
+from cluster.aws.sigv4 import SignatureError, signer_now_s
 from cluster.aws.sts import is_sts_request
 from cluster.pipeline import DenialReason, Operation, Pipeline
 from cluster.pipeline.core import UNKNOWN
@@ -53,7 +53,7 @@ from services.objects.api.s3.request_headers import check_headers
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata.buckets import GetBucket
 from services.objects.metadata.interface import query_local_first
-from services.objects.metrics import SPECIFIED_NAMES, S3Metrics
+from services.objects.metrics import S3Metrics
 from services.objects.rules.cors import cors_headers
 
 LIMITS = HttpLimits(
@@ -98,10 +98,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         self.operations[users.MANAGE_USERS.name] = self._form_operations[UNKNOWN]
         for route in OPERATIONS:
             if route is not users.MANAGE_USERS:
-                self.add_operation(
-                    route.name, SPECIFIED_NAMES.get(route.name, route.name), is_write=route.method not in _SAFE_METHODS
-                )
-        self.metrics = S3Metrics(self.protocol, (iam, self.sts_protocol))
+                self.add_operation(route.name, route.name, is_write=route.method not in _SAFE_METHODS)
+        self.metrics = S3Metrics()
 
     async def __call__(self, http: Request) -> Response:
         call = self.begin(http)
@@ -243,7 +241,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
 
     def _verify(self, signed: SignedRequest) -> Awaitable[AuthenticatedUser | None]:
         store = self._store
-        return authenticate(store.metadata, store.clock.wall_s(), signed, store.shared_users, store.root_access)
+        now_s = signer_now_s(signed.headers, signed.query, store.clock.wall_s(), store.clock_offset.offset_s)
+        return authenticate(store.metadata, now_s, signed, store.shared_users, store.root_access)
 
     async def decode(self, request: S3Request) -> S3Operation:
         if (route := request.route) is None:

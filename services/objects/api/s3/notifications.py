@@ -12,11 +12,12 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from cluster.delivery import DeliveryFailed, HttpTarget, SnsTarget, Target, TopicTarget
+from cluster.aws.regions import SEPARATE_REGIONS, arn_region, plain_name, qualify
+from cluster.delivery import DeliveryFailed, HttpTarget, SnsTarget, TopicTarget
+from cluster.delivery.targets import without_region
 from cluster.delivery.waiting import wait_for_deliveries
 from services.objects.api.s3.operation import ResourceLevel, S3Operation, S3Request, S3Response, xml_response
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.features import NOTIFICATIONS, SNS_TARGETS
 from services.objects.metadata.buckets import GetBucket, SetBucketSetting
 from services.objects.metadata.event_origins import attach_origin
 from services.objects.metadata.events import EventOrigin, ListBacklogs, ReadEvents
@@ -74,9 +75,9 @@ async def _get_configuration(call: S3Request) -> S3Response:
 async def _put_configuration(call: S3Request) -> S3Response:
     store = call.store
     rules = parse_configuration(await call.read_document(), lambda: store.random.bytes(16).hex())
-    if rules and not await store.supports(NOTIFICATIONS):
-        raise S3Error(ErrorCode.NOT_IMPLEMENTED, "Notifications are available once all members have been upgraded.")
     rules = await _resolve_topics(call, rules)
+    if rules and not await store.supports(SEPARATE_REGIONS):
+        rules = tuple(replace(rule, target=without_region(rule.target)) for rule in rules)
     for rule in rules:
         if not store.may_send(call.requester, rule.target):
             call.denial = f"write {rule.target!r}"  # `may_send` has written the audit entry.
@@ -84,9 +85,6 @@ async def _put_configuration(call: S3Request) -> S3Response:
         if isinstance(rule.target, SnsTarget) and rule.target.is_fifo:
             text = "FIFO SNS topics are not supported."
             raise S3Error(ErrorCode.INVALID_ARGUMENT, text, ArgumentName="Topic", ArgumentValue=rule.destination)
-    has_sns_target = any(isinstance(rule.target, SnsTarget) for rule in rules)
-    if has_sns_target and not await store.supports(SNS_TARGETS):
-        raise S3Error(ErrorCode.NOT_IMPLEMENTED, "SNS topics are available once all members have been upgraded.")
     if call.headers.get("x-amz-skip-destination-validation", "").lower() != "true":
         rule_by_target = {rule.target: rule for rule in rules}
         errors = await asyncio.gather(*(_send_test_event(call, rule) for rule in rule_by_target.values()))
@@ -103,31 +101,38 @@ async def _resolve_topics(call: S3Request, rules: Sequence[Rule]) -> tuple[Rule,
 
     A name that the bucket's current configuration uses keeps its meaning. Raises S3Error.
     """
-    names = dict.fromkeys(rule.target.name for rule in rules if isinstance(rule.target, TopicTarget))
+    references = {
+        rule.destination: qualify(arn_region(rule.destination), rule.target.name)
+        for rule in rules
+        if isinstance(rule.target, TopicTarget)
+    }
     sender = call.store.sender
-    if not names or sender is None:
+    if not references or sender is None:
         return tuple(rules)
     bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
-    targets: dict[str, Target] = {}
+    is_sns: dict[str, bool] = {}
     for current_rule in decode_rules(bucket.settings.get(SETTING)):
         if isinstance(current_rule.target, TopicTarget | SnsTarget):
-            targets[current_rule.target.name] = current_rule.target
-    new_names = [name for name in names if name not in targets]
-    if new_names:
-        lookups = (sender.has_sns_topic(name, VALIDATION_S_MAX) for name in new_names)
+            is_sns[plain_name(current_rule.target.name)] = isinstance(current_rule.target, SnsTarget)
+    unknown = [reference for reference in references.values() if plain_name(reference) not in is_sns]
+    if unknown:
+        lookups = (sender.has_sns_topic(reference, VALIDATION_S_MAX) for reference in unknown)
         results = await asyncio.gather(*lookups, return_exceptions=True)
-        for name, result in zip(new_names, results, strict=True):
+        for name, result in zip(map(plain_name, unknown), results, strict=True):
             if isinstance(result, DeliveryFailed):
                 text = f"Cannot determine whether {name} is an SNS topic: {result}"
                 raise S3Error(ErrorCode.SERVICE_UNAVAILABLE, text) from result
             if isinstance(result, BaseException):
                 raise result
-            targets[name] = SnsTarget(name, SNS_SUBJECT) if result else TopicTarget(name)
+            is_sns[name] = is_sns.get(name, False) or result
         await call.reject_if_bucket_recreated()
-    return tuple(
-        replace(rule, target=targets[rule.target.name]) if isinstance(rule.target, TopicTarget) else rule
-        for rule in rules
-    )
+
+    def resolve(rule: Rule) -> Rule:
+        if isinstance(rule.target, TopicTarget) and is_sns[rule.target.name]:
+            return replace(rule, target=SnsTarget(references[rule.destination], SNS_SUBJECT))
+        return rule
+
+    return tuple(map(resolve, rules))
 
 
 async def _send_test_event(call: S3Request, rule: Rule) -> S3Error | None:

@@ -84,7 +84,7 @@ class ObjectStore(NamedTuple):
     disk_full_reason: Callable[[], str] = lambda: ""
     """A callback that returns why the metadata disk is too full for new objects, or an empty string."""
     supports: Callable[[str], Awaitable[bool]] = lambda _: asyncio.sleep(0, True)
-    """An async callback that returns whether all members support the named feature of `features.SUPPORTED`."""
+    """An async callback that returns whether all members support the named feature."""
     users: "ProcessUsers | None" = None
     """The cluster's user store, or None in a cluster without users."""
     shared_users: SharedUsers | None = None
@@ -119,6 +119,7 @@ class S3Request(AwsRequest):
     route: "S3Operation | None" = None
     bucket = ""
     """The bucket name, or empty for a service-level request."""
+    key = ""
     requester: User | None = None
     """The authenticated user, or None for an anonymous request."""
     key_id = ""

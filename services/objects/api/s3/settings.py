@@ -18,7 +18,6 @@ from services.objects.access.public_access import (
 )
 from services.objects.api.s3.operation import ResourceLevel, S3Operation, S3Request, S3Response, xml_response
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.features import LIFECYCLE_TRANSITIONS, require_policy_support
 from services.objects.metadata.buckets import EnableObjectLock, GetBucket, SetBucketSetting
 from services.objects.records import Bucket
 from services.objects.rules import cors, encryption, lifecycle, locking, tagging
@@ -73,8 +72,6 @@ class BucketSetting(NamedTuple):
             document = self.accept(bucket, document)
             if self.subresource == lifecycle.SETTING:
                 return await _store_lifecycle(call, bucket, document)
-            if self.subresource == POLICY:
-                await require_policy_support(parse_policy(document, bucket.name), call.store.supports)
             await _store_setting(call, self.subresource, document)
             return S3Response(self.put_status)
 
@@ -90,9 +87,9 @@ class BucketSetting(NamedTuple):
         yield S3Operation(f"Get{self.title}", "GET", ResourceLevel.BUCKET, read, get, self.subresource)
         if self.accept is not None:
             yield S3Operation(f"Put{self.title}", "PUT", ResourceLevel.BUCKET, write, put, self.subresource)
-        yield S3Operation(
-            f"Delete{self.title}", "DELETE", ResourceLevel.BUCKET, delete_action, delete, self.subresource
-        )
+        # S3 shortens the name of this one operation.
+        delete_name = f"Delete{self.title}".replace("LifecycleConfiguration", "Lifecycle")
+        yield S3Operation(delete_name, "DELETE", ResourceLevel.BUCKET, delete_action, delete, self.subresource)
 
 
 async def _store_setting(call: S3Request, name: str, document: bytes | None) -> None:
@@ -107,9 +104,6 @@ async def _store_lifecycle(call: S3Request, bucket: Bucket, document: bytes) -> 
     header = lifecycle.MINIMUM_SIZE_HEADER
     if (size := call.headers.get(header, lifecycle.MINIMUM_SIZES[0])) not in lifecycle.MINIMUM_SIZES:
         raise S3Error(ErrorCode.INVALID_REQUEST, f"{header} must be {' or '.join(lifecycle.MINIMUM_SIZES)}.")
-    has_transitions = any(rule.has_transitions for rule in lifecycle.parse_lifecycle(document))
-    if has_transitions and not await call.store.supports(LIFECYCLE_TRANSITIONS):
-        raise S3Error(ErrorCode.NOT_IMPLEMENTED, "Transitions are accepted once all members have been upgraded.")
     await _store_setting(call, lifecycle.SETTING, document)
     if size != _minimum_transition_size(bucket):
         await _store_setting(call, lifecycle.MINIMUM_SIZE_SETTING, size.encode())

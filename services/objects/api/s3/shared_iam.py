@@ -15,7 +15,6 @@ from services.objects.access.shared_users import IMPORTED, POLICY_PREFIX
 from services.objects.api.s3.iam_elements import UNKNOWN_CREATE_DATE, user_elements
 from services.objects.api.s3.operation import S3Request
 from services.objects.errors import S3Error
-from services.objects.features import require_policy_support
 from services.objects.metadata.cluster import DeleteAccessKey, ListAccessKeys, ListUsers
 from services.objects.xml_documents import Content
 
@@ -64,7 +63,7 @@ async def run_shared_action(call: S3Request, users: "ProcessUsers", form: dict[s
         if user is None:
             return None
         if action == "PutUserPolicy":
-            await _validate_policy_document(call, form.get("PolicyDocument", ""))
+            _validate_policy_document(form.get("PolicyDocument", ""))
         result = _read(action, user, form)
         if result is None:
             result = await _commit(users, partial(_edit, action, name, form))
@@ -157,9 +156,9 @@ def _validate_policy_name(user: User, name: str) -> None:
         raise ChangeRejected("limit", f"A user can have at most {POLICIES_MAX} policies.")
 
 
-async def _validate_policy_document(call: S3Request, document: str) -> None:
+def _validate_policy_document(document: str) -> None:
     try:
-        await require_policy_support(parse_new_policy(document.encode(), None), call.store.supports)
+        parse_new_policy(document.encode(), None)
     except S3Error as error:
         raise AwsError("MalformedPolicyDocument", error.message) from error
 

@@ -24,9 +24,8 @@ from services.objects.api.s3.operation import (
 from services.objects.api.s3.payload import DEFAULT_CHECKSUM, checksum_from_headers
 from services.objects.api.s3.reading import parse_part_number
 from services.objects.api.s3.request_headers import parse_range
-from services.objects.checksums import ADDED_IN_2026, DIGESTS, FULL_OBJECT
+from services.objects.checksums import DIGESTS, FULL_OBJECT
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.features import MULTIPART_CHECKSUMS
 from services.objects.metadata.interface import query_local_first
 from services.objects.metadata.uploads import (
     AbortUpload,
@@ -53,9 +52,6 @@ AFTER_COMPLETE = register("objects.complete.after")
 
 async def _create_upload(call: S3Request) -> S3Response:
     algorithm, is_composite = _requested_checksum_type(call)
-    if algorithm in ADDED_IN_2026 and not await call.store.supports(MULTIPART_CHECKSUMS):
-        message = f"Multipart uploads with {algorithm} checksums are available once all nodes are upgraded."
-        raise S3Error(ErrorCode.INVALID_REQUEST, message)
     template = await new_version(call)
     # Fail early if the encryption key is missing.
     await resolve_data_key(call.store, template.encryption, call.headers)

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from hashlib import md5
 from typing import Annotated
 
 from msgspec import Meta
@@ -16,6 +17,8 @@ PARTS_MAX = 10_000
 _EXISTS = "an object with this key already exists"
 
 _HeaderValue = Annotated[str, Meta(pattern=r"\A[ -~]{0,256}\Z")]
+MARKER_CONDITION = {"x-amz-if-match-size": "0", "if-none-match": md5(b"", usedforsecurity=False).hexdigest()}
+"""The condition that a delete marker meets, and neither an object with data nor a plain empty one."""
 
 
 class NewObject(OfObject, kw_only=True):
@@ -145,8 +148,11 @@ async def _is_delete_marker(s3: S3Client, asked: OfVersion) -> bool:
 async def delete_object(context: CallContext, asked: DeleteObject) -> None:
     """Deletes a version permanently, or else the object, which leaves a delete marker in a bucket with versioning."""
     conflict = "the object has changed; reload it and try again"
+    condition = {"if-match": asked.etag} if asked.etag else {}
+    if asked.is_marker:
+        condition = MARKER_CONDITION
     async with open_store(context, may_retry=False) as s3:
         if asked.is_marker and not await _is_delete_marker(s3, asked):
             raise HttpError(409, conflict)
         with _reporting_conflict(conflict):
-            await s3("DELETE", asked.bucket, asked.key, asked.query, {"if-match": asked.etag} if asked.etag else {})
+            await s3("DELETE", asked.bucket, asked.key, asked.query, condition)

@@ -84,6 +84,19 @@ class Copier:
         target_headers = await _head_object(self._target, key)
         return _preserved_headers(source_headers) == _preserved_headers(target_headers)
 
+    async def changed_tags(self, key: str) -> dict[str, str] | None:
+        """Returns the source's tags if the target's differ. Returns None if they are equal, or cannot be read."""
+        if not self._target_has_tags:
+            return None
+        try:
+            source_tags = dict(await self._source.bucket.get_object_tags(self._source.prefix + key))
+            target_tags = dict(await self._target.bucket.get_object_tags(self._target.prefix + key))
+        except StoreError as error:
+            if error.status not in _OPTIONAL_REQUEST_STATUSES:
+                raise
+            return None
+        return None if source_tags == target_tags else source_tags
+
     async def copy(self, listed: ListedObject) -> None:
         """Copies one object from the mirror's source to its target. Raises StoreError."""
         for attempt in range(COPY_ATTEMPTS_MAX):

@@ -135,24 +135,38 @@ class MirrorRun:
         while (pair := await self._pairs.get()) is not None:
             source, target = pair
             try:
-                is_same = False
-                if target is not None:
-                    is_same = await self._copier.is_up_to_date(source, target, by_time=self._options.by_time)
-                if not is_same and not self._options.is_dry_run:
-                    await self._copier.copy(source)
+                await self._mirror_object(source, target)
             except StoreError as error:
                 # Objects that are deleted from a busy source during each run must not prevent `--delete` forever.
                 if error.code not in ("NoSuchKey", "404"):
                     self._has_missed_objects = True
                 self._record_failure(source.key, str(error))
-                continue
-            if is_same:
-                self.totals.unchanged += 1
-            else:
-                self.totals.copied += 1
-                if self._options.is_dry_run:
-                    self.totals.copied_bytes += source.size
-                self._print_action("copy", source.key, size=source.size)
+
+    async def _mirror_object(self, source: ListedObject, target: ListedObject | None) -> None:
+        """Copies an object, or only its tags, unless the target is current. Raises StoreError."""
+        is_current = False
+        if target is not None:
+            is_current = await self._copier.is_up_to_date(source, target, by_time=self._options.by_time)
+        if is_current:
+            await self._mirror_tags(source.key)
+            return
+        if self._options.is_dry_run:
+            self.totals.copied_bytes += source.size
+        else:
+            await self._copier.copy(source)
+        self.totals.copied += 1
+        self._print_action("copy", source.key, size=source.size)
+
+    async def _mirror_tags(self, key: str) -> None:
+        """Copies changed tags, which affect neither the ETag nor the modification time. Raises StoreError."""
+        tags = await self._copier.changed_tags(key)
+        if tags is None:
+            self.totals.unchanged += 1
+            return
+        if not self._options.is_dry_run:
+            await self._target.bucket.put_object_tags(self._target.prefix + key, tags)
+        self.totals.copied += 1
+        self._print_action("copy", key, size=0)
 
     async def _delete(self, keys: list[str]) -> None:
         failures: dict[str, str] = {}

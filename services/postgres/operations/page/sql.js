@@ -88,7 +88,7 @@ function showDatabase(page, login) {
   });
   const disconnect = make("button", { type: "button", className: "link", onclick: () => { editor.cancel(); showLogin(page); } }, "Disconnect");
   page.element.replaceChildren(editor.beside(make("p", { className: "session" }, make("bdi", {}, `${login.user}@${login.database}`), disconnect),
-    filterBar(page, [{ name: "contains", label: "Name contains" }], () => list.restart()), list.element));
+    filterBar(page, [{ name: "contains", label: "Name contains" }], () => { list.restart(); detail.refresh(); }), list.element));
   list.restart();
   detail.refresh();
 }

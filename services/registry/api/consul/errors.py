@@ -62,8 +62,6 @@ def to_http_error(error: interface.RegistryError) -> HttpError:
             return HttpError(403, str(error))
         case interface.NotFound():
             return HttpError(404, str(error))
-        case interface.UpgradeInProgress():
-            return HttpError(503, str(error))
         case interface.StoreUnavailable(definite=True):
             return HttpError(500, NO_LEADER)
         case interface.StoreUnavailable():

@@ -17,7 +17,6 @@ from services.registry.api.consul.query import (
     reject_namespace_and_partition,
 )
 from services.registry.api.consul.reads import JSON, NO_LEADER, BodyBuilder, ReadResponder
-from services.registry.features import Feature, require_feature
 from services.registry.interface import PermissionDenied, WatchTopic
 from services.registry.keyvalue.records import Entry
 from services.registry.keyvalue.replica import KeyValueReplica
@@ -70,11 +69,6 @@ class KeyValueHandler:
         reject_namespace_and_partition(query)
         check_datacenter(query.get("datacenter") or query.get("dc"), self.reading.datacenter)
         self.reading.check_ready()
-
-    def begin_write(self, query: ConsulQuery) -> None:
-        """Raises HttpError or RegistryError if the request may not write now."""
-        self.check_scope(query)
-        require_feature(self.store.catalogue, Feature.KEY_VALUE)
 
     async def begin_read(self, query: ConsulQuery, topic: WatchTopic | None) -> Sequence[tuple[str, str]]:
         """Waits for the requested consistency, and then blocks on `topic`. Returns the staleness headers."""

@@ -72,7 +72,7 @@ class KvHandler(KeyValueHandler):
             transaction.overwrite(key, value, flags)
             return True
 
-        self.begin_write(query)
+        self.check_scope(query)
         is_done, _ = await self.store.execute(evaluate)
         return Response(200, encode_json(is_done, pretty="pretty" in query), JSON)
 
@@ -94,7 +94,7 @@ class KvHandler(KeyValueHandler):
                 transaction.delete(key)
             return True
 
-        self.begin_write(query)
+        self.check_scope(query)
         is_done, _ = await self.store.execute(evaluate)
         return Response(200, encode_json(is_done, pretty="pretty" in query), JSON)
 

@@ -39,7 +39,7 @@ class SessionHandler(KeyValueHandler):
         session = _decode_session(body, session_id, self.sessions.shared_node)
         self.require("write", fold_case(session.node), SESSION)
         ttl_s = parse_ttl_s(session.ttl)
-        self.begin_write(query)
+        self.check_scope(query)
         await self.sessions.create(session, ttl_s)
         return Response(200, encode_json({"ID": session_id}, pretty="pretty" in query), JSON)
 

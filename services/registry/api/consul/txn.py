@@ -58,7 +58,7 @@ class TxnHandler(KeyValueHandler):
         commit = None
         fields: dict[str, Json] = {"Errors": None}
         if any(operation.verb in _WRITES for operation in operations):
-            self.begin_write(query)
+            self.check_scope(query)
             outcome, commit = await self.store.execute(evaluate)
         else:
             headers = await self.begin_read(query, None)

@@ -48,7 +48,7 @@ export default function show(page) {
     };
   });
 
-  const filters = filterBar(page, [{ name: "contains", label: "Name contains" }], () => list.restart());
+  const filters = filterBar(page, [{ name: "contains", label: "Name contains" }], () => { list.restart(); detail.refresh(); });
   page.element.append(tabs(page), filters, workspace(list, detail));
   list.restart();
   detail.refresh();

@@ -18,16 +18,10 @@ import tantivy
 
 from runtime.memory import release_free_memory
 from runtime.real.interrupts import run_interruptibly
+from runtime.tasks import run_exclusively
 from services.search.engine.deadline import timed_out
 from services.search.engine.field_kinds import FLOAT, ID_KEY, INDEXED_KINDS, INTEGER, KEYWORD, TEXT, kind_of
-from services.search.engine.interface import (
-    Change,
-    Entry,
-    IndexBusy,
-    QueryFailed,
-    RebuildRequired,
-    Snapshot,
-)
+from services.search.engine.interface import Change, Entry, IndexBusy, QueryFailed, RebuildRequired, Snapshot
 from services.search.engine.real import files
 from services.search.engine.real.array_cache import ArrayCache, Segment
 from services.search.engine.real.checksums import (
@@ -59,7 +53,9 @@ BURST_DOCUMENTS = 50
 """The documents that the writer receives together: few enough for the CPU's cache, and enough to wake it rarely."""
 WRITE_THREADS = 3
 """The number of indexes that can be opened, written or closed at a time."""
-SEARCH_THREADS = 2
+SEARCH_THREADS = 3
+SEARCH_THREADS_PER_INDEX = 2
+"""Fewer than all, so that the queued searches of one index do not delay those of the others."""
 QUEUED_SEARCHES_MAX = 1000
 INLINE_S_MAX = 0.025
 """The time that inline searches may take in one iteration of the event loop."""
@@ -110,6 +106,8 @@ class TantivyIndex:
         self._scorers = Scorers(path)
         self._caches = WeakValueDictionary[str, ArrayCache]()
         """The cache of each segment that a snapshot still has."""
+        self._suspended_caches: list[ArrayCache] = []
+        """Those caches while the index is suspended. Only the limit of the process evicts their arrays."""
         try:
             _run_io(self._load)
         except OSError as error:
@@ -142,6 +140,7 @@ class TantivyIndex:
 
     def suspend(self) -> None:
         assert self._writer is None
+        self._suspended_caches = list(self._caches.values())
         # tantivy polls meta.json on a thread until the index and all its searchers are freed.
         del self._index
         del self.snapshot
@@ -151,6 +150,7 @@ class TantivyIndex:
         # A search or the feeder is waiting, so this must not queue behind the writes or searches of other indexes.
         reopening = self._resume_pool.submit(_run_io, self._reopen)
         self._index, self.snapshot = await asyncio.wrap_future(reopening)
+        self._suspended_caches = []
 
     def _reopen(self) -> tuple[tantivy.Index, Snapshot]:
         verify_metadata(self._path, self._state.summary)
@@ -206,7 +206,7 @@ class TantivyIndex:
             index.reload()
             failure = None
             try:
-                scorer = self._scorers.open(index.searcher(), metadata)
+                scorer = self._scorers.open(index.searcher(), metadata, self._state.slots)
             except (OSError, ValueError) as error:  # A full disk must not prevent searches.
                 self._scorers.release()
                 failure = str(error)
@@ -322,6 +322,8 @@ class TantivyIndexes:
         self._resumes = ThreadPoolExecutor(1, "index-resume")
         self._queued = 0
         """The searches that are running in a thread or waiting for one."""
+        self._shares = WeakValueDictionary[str, asyncio.Semaphore]()
+        """The threads that each index with such searches may still take."""
         self._inline_since_s: float | None = None
         """The start of the first inline search in this iteration of the event loop."""
 
@@ -336,16 +338,16 @@ class TantivyIndexes:
     async def remove(self, directory: str) -> None:
         await asyncio.wrap_future(self._writes.submit(files.remove_index, self._resolve(directory)))
 
-    async def run(self, search: Callable[[], ResultT]) -> ResultT:
+    async def run(self, search: Callable[[], ResultT], index: str = "") -> ResultT:
         if self._queued >= QUEUED_SEARCHES_MAX:
             raise IndexBusy(f"{QUEUED_SEARCHES_MAX} searches are already queued")
         self._queued += 1
         # The executor keeps a cancelled call, and all that it refers to, until a thread is free. Emptying this list
         # releases the search at once.
         pending = [search]
+        share = self._shares.setdefault(index, asyncio.Semaphore(SEARCH_THREADS_PER_INDEX))
         try:
-            running = self._searches.submit(lambda: _run_search(pending.pop(), self._timeout_s))
-            return await asyncio.wrap_future(running)
+            return await run_exclusively(share, lambda: _run_search(pending.pop(), self._timeout_s), self._searches)
         finally:
             pending.clear()
             self._queued -= 1

@@ -7,6 +7,7 @@ from all documents, including nested ones, and the binding has no parameters for
 - The average length is the field's tokens in all segments divided by all documents. Scored searches therefore use a
   second searcher with one more segment, the padding. Its documents are deleted, and its token counts are those that
   the documents without the field would have at the average length.
+- For a field without norms, the padding has so many tokens that the length of a document no longer affects its score.
 
 The padding is never part of the index. It exists in a temporary directory, with links to the index's segments, only
 until the searcher has mapped its files.
@@ -42,6 +43,7 @@ _PADDING_DOCUMENTS = 4096
 """A token count is an integer, so the average length is precise only if it is divided by many documents."""
 _PADDING_DELETIONS = struct.pack("<I", _PADDING_DOCUMENTS) + bytes(_PADDING_DOCUMENTS // 8)
 """A file of deletions: the number of documents, and a bit for each live one."""
+_TOKENS_WITHOUT_NORMS = 1 << 62
 _SECTIONED_EXTENSIONS = ("idx", "pos", "term")
 """The files in which the padding needs a section for each field."""
 
@@ -61,6 +63,8 @@ class Scorer(msgspec.Struct, frozen=True):
     """The document count that tantivy uses for all fields. It includes deleted documents and the padding."""
     field_documents: dict[str, int] = {}
     """The document count that Lucene uses for each text or keyword slot."""
+    lengths_without_norms: dict[str, float] = {}
+    """The average length of each slot whose scores ignore the length of a document."""
 
 
 class Scorers:
@@ -77,19 +81,29 @@ class Scorers:
         """Releases the mapped files and the polling thread. The statistics remain cached."""
         self._padded_index = None
 
-    def open(self, searcher: Any, metadata: Metadata) -> Scorer:
-        """Returns the scorer for a searcher of the segments in `metadata`. Raises OSError or ValueError."""
+    def open(self, searcher: Any, metadata: Metadata, keys: dict[str, str]) -> Scorer:
+        """Returns the scorer for a searcher of the segments in `metadata`. Raises OSError or ValueError.
+
+        `keys` has the slot of each field key.
+        """
         slots = [field["name"] for field in msgspec.json.decode(metadata.schema)]
         totals = self._totals(metadata.segments)
         field_documents = {slots[field]: total.documents for field, total in totals.items()}
         texts = {field: total for field, total in totals.items() if slots[field].startswith(field_kinds.TEXT)}
         documents = sum(segment.max_doc for segment in metadata.segments)
-        if all(total.documents == documents for total in texts.values()):
+        without_norms = {slot for key, slot in keys.items() if field_kinds.has_option(key, field_kinds.WITHOUT_NORMS)}
+        without_norms &= field_documents.keys()
+        if not without_norms and all(total.documents == documents for total in texts.values()):
             self.release()
             return Scorer(searcher, documents, field_documents)
         documents += _PADDING_DOCUMENTS
         padding = {field: round(total.tokens * (documents / total.documents - 1)) for field, total in texts.items()}
-        return Scorer(self._padded_searcher(metadata, padding), documents, field_documents)
+        lengths = {}
+        for field, total in texts.items():
+            if slots[field] in without_norms:
+                padding[field] = _TOKENS_WITHOUT_NORMS
+                lengths[slots[field]] = total.tokens / total.documents
+        return Scorer(self._padded_searcher(metadata, padding), documents, field_documents, lengths)
 
     def _totals(self, segments: list[SegmentMetadata]) -> dict[int, FieldStatistics]:
         """Returns the statistics of all segments by field number. Only those of these segments remain cached."""

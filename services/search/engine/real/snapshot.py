@@ -54,6 +54,7 @@ class TantivySnapshot:
         self.slots = slots
         self.scored_documents = scorer.documents
         """The document count from which tantivy computes the IDF of every field."""
+        self.lengths_without_norms = scorer.lengths_without_norms
         self._searcher: Any = index.searcher()
         self._scorer = scorer
         self._segments = segments

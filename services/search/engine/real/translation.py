@@ -11,7 +11,7 @@ from tantivy import Query as Native
 
 from services.search.engine import field_kinds, memory
 from services.search.engine import query as q
-from services.search.engine.bm25 import idf
+from services.search.engine.bm25 import K1, B, idf
 from services.search.engine.deadline import check_deadline, until_deadline
 from services.search.engine.interface import QueryFailed, Snapshot
 from services.search.engine.real.phrase_estimates import PhraseEstimates
@@ -43,6 +43,7 @@ class IndexView(Snapshot, Protocol):
     schema: Schema
     slots: dict[str, str]
     scored_documents: int
+    lengths_without_norms: dict[str, float]
     phrases: PhraseEstimates
 
     def sorted_terms(self, slot: str) -> list[str]:
@@ -75,7 +76,11 @@ def numeric_range(snapshot: IndexView, query: q.Range, *, reads_postings: bool =
 def _term_query(snapshot: IndexView, query: q.Term) -> Native:
     if (slot := snapshot.slots.get(query.field)) is None:
         return Native.empty_query()
-    term = Native.term_query(snapshot.schema, slot, query.value, "freq")
+    ignores_frequencies = field_kinds.has_option(query.field, field_kinds.WITHOUT_FREQUENCIES)
+    term = Native.term_query(snapshot.schema, slot, query.value, "basic" if ignores_frequencies else "freq")
+    if slot in snapshot.lengths_without_norms:
+        # tantivy skips blocks by score bounds that assume norms. It does not skip in an intersection.
+        term = Native.boolean_query([(Occur.Must, term), (Occur.Must, Native.const_score_query(term, 0.0))])
     if snapshot.field_documents(query.field) == snapshot.scored_documents:
         return term
     return _with_field_idf(snapshot, term, query.field, [(0, query.value)])
@@ -102,7 +107,12 @@ def _with_field_idf(snapshot: IndexView, query: Native, field: str, terms: list[
         frequency = snapshot.frequency(field, term)
         tantivy_idf += idf(frequency, snapshot.scored_documents)
         lucene_idf += idf(frequency, field_documents)
-    return Native.boost_query(query, lucene_idf / tantivy_idf)
+    factor = lucene_idf / tantivy_idf
+    if average_length := snapshot.lengths_without_norms.get(snapshot.slots[field]):
+        # Lucene assumes the length 1, and the padding makes it 0. This factor is exact for one occurrence.
+        saturation = 1 + K1 * (1 - B)
+        factor *= saturation / (saturation + K1 * B / average_length)
+    return Native.boost_query(query, factor)
 
 
 class _Translator:

@@ -80,9 +80,9 @@ export default function show(page) {
   const filters = filterBar(page, [
     { name: "index", label: "Index", options: [...new Set(["", page.parameter("index")])].map(name => [name, name || "All indexes"]) },
     { name: "q", label: "Query string or JSON body", rows: 1, placeholder: 'title:dune AND year:<1970, or {"query": …, "aggs": …}' },
-  ], () => {
-    list.restart();
-    if (page.parameter("item") === MAPPING) detail.refresh();
+  ], async () => {
+    await list.restart();  // A document's details include those of its hit.
+    detail.refresh();
   }, make("button", { type: "button", onclick: () => list.select(MAPPING) }, "Mapping"));
   const { index: select, q: query } = filters.elements;
   query.onkeydown = event => {

@@ -17,7 +17,7 @@ export default function show(page) {
     load: (part, signal) => page.call("list", { ...part, namespace, contains: page.parameter("contains") }, signal),
     columns: [["Name", row => displayText(row.name)], ["Kind", row => row.kind]],
     href: row => row.kind === "namespace" ? namespaceUrl([...namespace, row.name]) : undefined,
-    id: row => `${row.kind}:${row.name}`,
+    id: page.isReader ? undefined : row => `${row.kind}:${row.name}`,
     selection: "entry",
     onSelect: () => { editor.expandSchema(); detail.refresh(); },
   });
@@ -44,10 +44,11 @@ export default function show(page) {
     execute: (_, send) => send("query"),
     schema: detail.element,
     placeholder: "SELECT count(*) FROM NAMESPACE.TABLE",
-    problem: document.body.classList.contains("shows") ? "This console has no credentials for the object store, so it cannot run queries." : "",
+    problem: document.body.classList.contains("shows") ? "This console has no credentials for the object store, so it cannot run queries."
+      : page.isReader ? "Queries require a login with a user name and password, or the admin role." : "",
   });
   const steps = ["Catalog", ...namespace].map((name, depth) => [displayText(name), depth < namespace.length && namespaceUrl(namespace.slice(0, depth))]);
-  page.element.append(editor.beside(breadcrumbs(...steps), filterBar(page, [{ name: "contains", label: "Name contains" }], () => list.restart()), list.element));
+  page.element.append(editor.beside(breadcrumbs(...steps), filterBar(page, [{ name: "contains", label: "Name contains" }], () => { list.restart(); detail.refresh(); }), list.element));
   list.restart();
   detail.refresh();
 }

@@ -58,6 +58,17 @@ def retention(apis: Apis, name: str) -> Ages:
     assert _watermarks(apis, name) == (1, 1)
 
 
+def retention_with_producer_time(apis: Apis, name: str) -> Ages:
+    """The record is written after an advance, by a producer whose clock shows the real time."""
+    _create_topic(apis, name, {"retention.ms": str(HOUR * 1000)})
+    yield DAY
+    _produce(Producer(_settings(apis)), name)
+    yield DAY + BEFORE_AN_HOUR
+    assert _watermarks(apis, name) == (0, 1)
+    yield DAY + AFTER_AN_HOUR
+    assert _watermarks(apis, name) == (1, 1)
+
+
 def consumer_session(apis: Apis, name: str) -> Ages:
     def member_count() -> int:
         admin = AdminClient(_settings(apis))

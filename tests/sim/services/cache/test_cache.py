@@ -295,3 +295,35 @@ def test_a_primary_that_sends_heartbeats_but_no_gossip_is_not_reported_down(monk
         assert alive == {service.state.primary, service.topology.own_id}
 
     run(1, scenario, options=SwarmOptions())
+
+
+@pytest.mark.parametrize(("settings", "loses_writes"), [({}, False), ({"cache.acknowledge": "two"}, True)])
+def test_power_loss_of_all_nodes_loses_writes_only_without_syncs(settings: dict[str, str], loses_writes: bool) -> None:
+    jobs = 50
+
+    async def scenario(world: World) -> None:
+        cluster = CacheCluster(world, settings)
+
+        async def enqueue(runtime: Runtime) -> None:
+            client = await Client.connect(runtime, NODES[0])
+            for number in range(1, jobs + 1):
+                assert await client.execute(("RPUSH", "jobs", number)) == number
+            for member in cluster.members:
+                member.crash()
+
+        async def count(runtime: Runtime) -> None:
+            client = await Client.connect(runtime, NODES[0])
+            kept = await client.execute(("LLEN", "jobs"))
+            assert isinstance(kept, int)
+            assert (kept < jobs) == loses_writes
+
+        cluster.boot_all()
+        await cluster.wait_until_writable()
+        await asyncio.sleep(5)
+        await cluster.clients[0].boot(enqueue)
+        cluster.boot_all()
+        await cluster.wait_until_writable()
+        await asyncio.sleep(5)
+        await cluster.clients[1].boot(count)
+
+    run(1, scenario, options=SwarmOptions())

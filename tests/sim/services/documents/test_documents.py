@@ -8,7 +8,6 @@ import pytest
 from cluster.replica import ProposalTimeout, range_shards
 from cluster.replica.range_shards import RangeShards
 from runtime import pacing
-from services.documents import main
 from services.documents.execution import leader, transactions
 from services.documents.execution.store import Store
 from services.documents.model.items import encode_item
@@ -16,6 +15,7 @@ from services.documents.model.tables import storage_key
 from services.documents.model.writes import Write
 from services.documents.operations import backup
 from services.documents.state import writes
+from services.documents.state.catalog import AddTable
 from services.documents.state.maintenance import ForgetDroppedTables
 from services.documents.state.records import CatalogSummary
 from tests.sim.services.documents.cluster import ATTRIBUTES, BY_GROUP, ErrorResponse, key, number, simulate
@@ -425,8 +425,8 @@ def test_a_stream_begins_with_open_shards_and_filters_children():
     simulate(scenario)
 
 
-@pytest.mark.parametrize("is_upgraded", [True, False])
-def test_sequence_numbers_are_unique_in_streams_that_no_older_member_has_seen(monkeypatch, is_upgraded):
+@pytest.mark.parametrize("is_new_stream", [True, False])
+def test_sequence_numbers_are_unique_except_in_streams_of_earlier_releases(monkeypatch, is_new_stream):
     async def scenario(cluster):
         async def read_after(shard, number):
             position = {"ShardId": shard["ShardId"], "SequenceNumber": number}
@@ -436,8 +436,8 @@ def test_sequence_numbers_are_unique_in_streams_that_no_older_member_has_seen(mo
             return (await cluster.call("GetRecords", **found))["Records"]
 
         with monkeypatch.context() as patch:
-            if not is_upgraded:
-                patch.setattr(main.FEATURES, "supported", ())
+            if not is_new_stream:
+                patch.setattr("services.documents.execution.tables.AddTable", lambda *fields, **_: AddTable(*fields))
             arn = (await cluster.create(StreamSpecification=STREAM))["TableDescription"]["LatestStreamArn"]
         await cluster.settle()
         low, high = sorted(range(2), key=cluster.routing_key)
@@ -455,8 +455,8 @@ def test_sequence_numbers_are_unique_in_streams_that_no_older_member_has_seen(mo
             records[2:5],
             records[9:],
         )
-        assert set(map(len, numbers)) == {36 if is_upgraded else 25}
-        if is_upgraded:
+        assert set(map(len, numbers)) == {36 if is_new_stream else 25}
+        if is_new_stream:
             assert len({*numbers, *starts}) == 12
             assert await error_code(read_after(second, numbers[1])) == "ValidationException"
 

@@ -63,6 +63,8 @@ def test_a_bulk_line_can_have_further_keys_that_are_not_options():
         assert not (await succeed(call, "POST", "/_bulk", action | {"attempts": 0}, {"a": 1}))["errors"]
         for misplaced in ({"if_seq_no": 1}, {"delete": {"_index": "logs", "_id": "1"}}):
             await assert_rejected(call, "exactly one entry", "POST", "/_bulk", action | misplaced, {"a": 1})
+        assert not (await succeed(call, "POST", "/a/_bulk", {"index": {"_type": "_doc"}}, {"a": 1}))["errors"]
+        await assert_rejected(call, "unknown parameter", "POST", "/a/_bulk", {"index": {"_type": "user"}}, {"a": 1})
 
     run_client(steps)
 
@@ -100,6 +102,21 @@ def test_every_survivor_reports_a_dead_node():
             cluster.boot(cluster.members[dead - 1])
 
     run_nodes(3, steps)
+
+
+@pytest.mark.parametrize(
+    ("is_elasticsearch", "setting", "status"),
+    [(True, "auto", 400), (True, "never", 200), (False, "auto", 200), (False, "always", 400)],
+)
+def test_elasticsearch_8_deletes_indexes_only_by_name(is_elasticsearch, setting, status):
+    async def steps(cluster, send):
+        for path in ("/*", "/_all", "/logs-*"):
+            assert (await send(1, "DELETE", path)).status == status
+        response = await send(1, "GET", "/_cluster/settings?include_defaults&flat_settings")
+        default = json.loads(response.body)["defaults"]["action.destructive_requires_name"]
+        assert default == ("true" if status == 400 else "false")
+
+    run_nodes(1, steps, {"search.elasticsearch_clients": is_elasticsearch, "search.destructive_requires_name": setting})
 
 
 @pytest.mark.parametrize("is_enabled", [True, False])

@@ -1,7 +1,5 @@
 """Changes of settings, and definitions that consist of several layers."""
 
-from cluster.service.features import FeatureGate
-from services.search.catalog.compatibility import INDEX_FORMAT_2
 from tests.sim.services.search.test_api import assert_rejected, succeed
 from tests.sim.services.search.test_requests import run_client, run_with_disk
 
@@ -140,21 +138,4 @@ def test_a_list_setting_can_be_one_string_with_commas():
         for query in ({"query_string": {"query": "NOT dog"}}, {"match": {"u": "the fox"}}):
             assert (await succeed(call, "POST", "/a/_delete_by_query", {"query": query}))["deleted"] == 0
 
-    run_client(steps)
-
-
-def test_a_shape_is_mapped_once_no_node_runs_the_previous_release(monkeypatch):
-    async def check(_, feature):
-        return feature == INDEX_FORMAT_2
-
-    async def steps(call):
-        shape = {"properties": {"area": {"type": "geo_shape"}}}
-        await succeed(call, "PUT", "/a", {"mappings": {"properties": {"at": {"type": "geo_point"}}}})
-        await assert_rejected(call, "all search nodes are upgraded", "PUT", "/a/_mapping", shape)
-        monkeypatch.undo()
-        await succeed(call, "PUT", "/a/_mapping", shape)
-        await succeed(call, "PUT", "/a/_doc/1?refresh", {"area": {"type": "Point", "coordinates": [1, 2]}})
-        assert (await succeed(call, "GET", "/a/_count?q=area:*"))["count"] == 1
-
-    monkeypatch.setattr(FeatureGate, "check", check)
     run_client(steps)

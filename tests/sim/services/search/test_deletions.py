@@ -1,5 +1,7 @@
 """A deletion by query removes what the same search finds, within the limits of its expansions and routing values."""
 
+from cluster.service.features import FeatureGate
+from services.search.catalog.store import INDEX_FORMAT_3
 from tests.sim.services.search.test_api import succeed
 from tests.sim.services.search.test_requests import run_client, run_with_disk
 from tests.unit.services.search.generator import Generator
@@ -71,7 +73,23 @@ def test_a_term_with_more_expansions_than_opensearch_searches_is_rejected():
     run_client(steps)
 
 
-def test_routing_keeps_the_documents_that_merely_share_the_shard():
+def test_a_deletion_with_routing_removes_the_matches_in_opensearchs_shard():
+    async def steps(call):
+        await succeed(call, "PUT", "/a", {"settings": {"number_of_shards": 2}})
+        for name in "abc":
+            await succeed(call, "PUT", f"/a/_doc/{name}?refresh", {})
+        await succeed(call, "POST", "/a/_delete_by_query?routing=a&refresh&q=*")
+        assert await remaining(call, "a") == ["b"]
+
+    run_client(steps)
+
+
+def test_routing_in_the_second_format_keeps_the_documents_that_merely_share_the_shard(monkeypatch):
+    async def check(_, feature):
+        return feature != INDEX_FORMAT_3
+
+    monkeypatch.setattr(FeatureGate, "check", check)
+
     async def steps(call):
         for shards in (1, 2):
             await load(call, shards, {"settings": {"number_of_shards": shards}}, range(10))

@@ -1,5 +1,6 @@
 """Large requests, and small ones with a step that cannot be interrupted, run in a thread."""
 
+import asyncio
 import inspect
 from unittest.mock import patch
 
@@ -99,4 +100,18 @@ def test_a_scroll_that_is_merged_in_a_thread_returns_each_hit_once(monkeypatch):
         assert years == [*range(10)]
 
     monkeypatch.setattr(merging, "INLINE_MERGE_BYTES_MAX", 0)
+    run_client(steps)
+
+
+def test_a_search_fails_at_its_deadline_while_its_thread_is_still_busy(monkeypatch):
+    async def run_for_an_hour(*_):
+        await asyncio.sleep(3600)
+
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1?refresh", {"n": 1})
+        monkeypatch.setattr("services.search.coordinator.local_searches.INLINE_COST_MAX", -1)
+        monkeypatch.setattr("services.search.engine.simulated.SimulatedIndexes.run", run_for_an_hour)
+        status, _ = await call("GET", "/books/_search")
+        assert status == 504
+
     run_client(steps)

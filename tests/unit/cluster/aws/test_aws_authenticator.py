@@ -17,10 +17,13 @@ from cluster.aws.protocols import AwsError, find_query_action, parse_query_reque
 from cluster.pipeline.http_api import HttpRequest
 from cluster.service.dev_config import STRICT, DevSection
 from net.http import Headers, Request
+from runtime.clock_offset import ClockOffset
 from runtime.real import SystemClock
 from tests.unit.cluster.pipeline.standalone import new_pipeline
 
-PROCESS = SimpleNamespace(runtime=SimpleNamespace(clock=SystemClock()), tls=None, users=None, dev=STRICT)
+PROCESS = SimpleNamespace(
+    runtime=SimpleNamespace(clock=SystemClock()), clock_offset=ClockOffset(), tls=None, users=None, dev=STRICT
+)
 AUTHENTICATOR = AwsAuthenticator(cast(Any, PROCESS), AwsSection(root_secret_key="secret"))
 
 
@@ -132,3 +135,21 @@ def test_a_cached_template_does_not_accept_a_changed_request(monkeypatch: pytest
     monkeypatch.setattr(SystemClock, "wall_s", lambda _: later_s)
     with pytest.raises(AwsError, match="expired"):
         user_of(valid)
+
+
+@pytest.mark.parametrize(("days", "is_accepted"), [(0, True), (8, True), (4, False), (9, False), (-1, False)])
+def test_after_an_advance_signatures_have_the_real_time_or_the_clusters(days: int, is_accepted: bool) -> None:
+    class EarlierClock(SystemClock):
+        def wall_s(self) -> float:
+            return super().wall_s() - days * 86_400
+
+    offset = ClockOffset(is_adjustable=True)
+    offset.offset_s = 8 * 86_400
+    changed = {"runtime": SimpleNamespace(clock=EarlierClock()), "clock_offset": offset}
+    process = SimpleNamespace(**vars(PROCESS) | changed)
+    authenticator = AwsAuthenticator(cast(Any, process), AwsSection(root_secret_key="secret"))
+    if is_accepted:
+        assert user_of(signed("/"), authenticator) == "root"
+    else:
+        with pytest.raises(AwsError, match="15 minutes"):
+            user_of(signed("/"), authenticator)

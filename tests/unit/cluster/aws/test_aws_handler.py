@@ -16,6 +16,7 @@ from cluster.service.dev_config import STRICT
 from cluster.users.authenticator import Authenticator
 from cluster.users.records import Grant
 from net.http import Headers, Request
+from runtime.clock_offset import ClockOffset
 from runtime.real import SystemClock, SystemRandomness
 from tests.unit.cluster.pipeline.standalone import Recorder, new_pipeline
 from tests.unit.cluster.users.local_users import LocalUsers
@@ -31,7 +32,9 @@ class SeatsApi(AwsHandler):
         users.set_user("ann", Grant("seats", ("write",)).for_name(b"1A"))
         key = users.commit(lambda change: change.add_access_key("ann"))
         self.ann = key.id, key.secret
-        process = SimpleNamespace(runtime=SimpleNamespace(clock=SystemClock()), tls=None, users=users, dev=STRICT)
+        process = SimpleNamespace(
+            runtime=SimpleNamespace(clock=SystemClock()), clock_offset=ClockOffset(), tls=None, users=users, dev=STRICT
+        )
         pipeline = new_pipeline(authenticator=Authenticator(users.access, users.logins))
         authenticator = AwsAuthenticator(process, AwsSection(root_secret_key="secret"))
         super().__init__(pipeline.protocol("seats", "Seats"), authenticator, SystemRandomness())

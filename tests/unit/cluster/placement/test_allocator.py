@@ -37,7 +37,8 @@ def loads(nodes, shards):
     return [found[node.id] for node in nodes]
 
 
-@pytest.mark.parametrize("zones", [0, 4])
+@pytest.mark.slow
+@pytest.mark.parametrize("zones", [0, pytest.param(4, marks=pytest.mark.rotating)])
 def test_ten_thousand_shards_on_two_hundred_nodes_are_balanced_without_oscillation(zones):
     random = Random(zones)
     nodes = zoned(200, zones)

@@ -16,6 +16,7 @@ from cluster.pb.orrery.registry.v1.registry_pb2 import CRITICAL, PASSING
 from cluster.presence import Presence, ProcessIdentity, RegistrationSection
 from cluster.presence.presence import registry_addresses
 from cluster.telemetry import Check
+from runtime.process import FatalError
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from tests.unit.cluster.clients.registry.fake_registry import fake_registry
 from tests.unit.cluster.test_jobs import install_monitor
@@ -133,6 +134,18 @@ async def test_younger_process_with_duplicate_name_exits() -> None:
                 await second.run()
         (taken,) = caught.value.exceptions
         assert isinstance(taken, NameTaken)
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "0.5.0"])
+async def test_a_process_does_not_join_a_node_of_an_old_release(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cluster.presence.identity.VERSION", version)
+    old = presence("kv-1")
+    async with running(old):
+        monkeypatch.undo()
+        new = presence("kv-2", address_of(old))
+        async with running(new):
+            with pytest.RaisesGroup(pytest.RaisesExc(FatalError, match="kv-1 runs a release before 0.6")):
+                await new.run()
 
 
 async def test_presence_is_disabled_without_listen_address() -> None:

@@ -255,6 +255,7 @@ async def test_graceful_stop_transfers_leadership(cluster: Cluster) -> None:
     assert any(cluster.replica(member).leadership.is_self for member in cluster.hosts)
 
 
+@pytest.mark.slow
 async def test_large_forwarded_batch_is_split(cluster: Cluster) -> None:
     leader = await cluster.leader()
     follower = next(member for member in (1, 2, 3) if member != leader)

@@ -4,6 +4,20 @@ import asyncio
 
 from cluster.service import features
 from cluster.service.features import FeatureGate, Features
+from net.rpc.factories import create_channel, create_server, listen
+from runtime.real import EventLoopNet, SystemRandomness
+from tests.unit.free_ports import free_port
+
+
+async def test_features_are_reported():
+    release = Features("test.Features", "List", ("first", "second", "new"))
+    server = create_server(net=EventLoopNet())
+    release.register_rpc(server)
+    port = await listen(server, f"127.0.0.1:{free_port()}")
+    async with create_channel(f"127.0.0.1:{port}", net=EventLoopNet(), random=SystemRandomness()) as channel:
+        reported = await release.query(channel)
+    await server.stop(0)
+    assert reported == {"first", "second", "new"}
 
 
 async def test_older_member_blocks_a_feature_while_it_is_down(monkeypatch):

@@ -288,6 +288,7 @@ def jepsen_history(path: Path) -> History:
     return pair_events(events, path.name)
 
 
+@pytest.mark.slow
 def test_published_verdicts_on_jepsens_etcd_histories() -> None:
     """Every verdict matches the published one, in under 2 s per history on average, including minimization."""
     folder = published_data_dir()

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[4]
 
 
+@pytest.mark.rotating
 def test_json_result_is_identical_across_processes() -> None:
     def run(hash_seed: int) -> str:
         return subprocess.run(

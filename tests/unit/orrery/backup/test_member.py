@@ -5,10 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from orrery.backup import member
 from orrery.backup.clock import require_no_future_data, restored_profile
 from orrery.backup.manifest import BackedUpCluster, Manifest, ServiceBackupRecord
 from orrery.backup.member import compute_restore_generation, member_config, reason_to_skip, restore_member
 from orrery.backup.repository import Repository
+from orrery.backup.service import service_backup
 from orrery.backup.storage import FolderStorage
 from plugin.backup.files import GroupRecord
 from plugin.errors import OperatorError
@@ -69,3 +71,19 @@ def test_another_cluster_token_separates_two_restores_of_one_backup(monkeypatch:
         monkeypatch.setenv("ORRERY_KV__CLUSTER_TOKEN", token)
         generations.append(compute_restore_generation(manifest, member_config("kv"), exact=False))
     assert generations[0] == generations[1] != generations[2]
+
+
+@pytest.mark.parametrize("has_leader", [False, True])
+async def test_only_a_late_member_joins_an_object_store_that_0_4_restored(
+    monkeypatch: pytest.MonkeyPatch, has_leader: bool
+) -> None:
+    manifest = Manifest(2, "backup", "", BackedUpCluster("token", "standard", False, ["objects"], {}), {})
+    config = member_config("objects")
+    stored = compute_restore_generation(manifest, config, exact=False)
+
+    async def probe(_service: str, _config: object, generation: int) -> tuple[bool, list[str]]:
+        return (has_leader, []) if generation == stored else (False, ["objects-2"])
+
+    monkeypatch.setattr(member, "_probe_members", probe)
+    generation, is_late = await member._choose_generation(manifest, config, service_backup("objects"))
+    assert (generation == stored, is_late) == (has_leader, has_leader)

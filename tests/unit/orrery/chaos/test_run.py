@@ -1,10 +1,13 @@
 """Preconditions that `orrery chaos` checks before it injects any fault."""
 
 from typing import Protocol
+from unittest.mock import Mock
 
 import pytest
 
 from orrery.chaos import run
+from orrery.main import main
+from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
 
 
@@ -52,3 +55,12 @@ def test_running_nodes_get_time_to_become_ready(cluster: Cluster, monkeypatch: p
     with run._target_cluster(cluster.directory, ["kv"], [], print) as directory:
         assert directory is cluster.directory
     assert not reasons
+
+
+def test_the_directorys_cluster_is_not_used_unless_it_is_named(cluster, tmp_path, monkeypatch):
+    cluster.directory = ClusterDirectory(str(tmp_path / ".orrery"))
+    assert cluster.up() == 0
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("ORRERY_DATA_DIR", raising=False)
+    monkeypatch.setattr(run, "reserve_ports", Mock(side_effect=OperatorError("starting another cluster", code=7)))
+    assert main(["chaos", "kv"]) == 7

@@ -19,10 +19,11 @@ SERVE_MARKUP = """{
   const real = fetch, markup = "<img src=x>";
   const details = { heads: [], rows: [], text: markup, note: markup };
   const found = { rows: [{ name: markup, cells: [markup, markup], folder: null }], next: "", note: markup, details };
-  fetch = async (path, options) =>
-    path.startsWith("api/views/kv/0") ? new Response(JSON.stringify(found)) : real(path, options);
+  const view = { title: "Keys", heads: ["a", "b", "c"], none: "", has_details: true, filter_label: "Prefix" };
+  fetch = async (path, options) => !path.startsWith("api/views/kv") ? real(path, options)
+    : new Response(JSON.stringify(path === "api/views/kv" ? [view] : found));
 }"""
-"""A script that mocks one kv key containing markup, because the fake processes have no keys."""
+"""A script that mocks a view whose row contains markup."""
 
 
 class Cluster(Protocol):
@@ -127,6 +128,7 @@ def test_only_valid_authenticated_actions_change_cluster(cluster: Cluster) -> No
             call_api(cluster, path, {"key": "AA=="}, **keyed)
 
 
+@pytest.mark.rotating
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium on this machine")
 def test_a_browser_shows_a_kill(cluster: Cluster, tmp_path: Path) -> None:
     assert cluster.up() == 0

@@ -9,6 +9,7 @@ from orrery.console.access_control import KEY_HEADER, AccessControl
 from orrery.console.clusters import LocalCluster
 from orrery.console.login import LoginFile
 from orrery.console.server import Console
+from orrery.console.sessions import Sessions
 from plugin.local.state import ClusterDirectory
 from tests.unit.cluster.oidc.fake_provider import CookieJar, FakeProvider
 from tests.unit.cluster.oidc.test_login import random_groups
@@ -40,6 +41,15 @@ def statuses(access: AccessControl, *headers: tuple[str, str]) -> list[int]:
     return found
 
 
+async def log_in(provider: FakeProvider, access: AccessControl, jar: CookieJar) -> None:
+    party = access.relying_party
+    console = Console(LocalCluster(ClusterDirectory("unused")), access, None, None)
+    query = await provider.start(party, jar)
+    headers = Headers([("host", "127.0.0.1"), ("cookie", str(jar))])
+    response = await console(Request("GET", f"{party.callback_path}?{query}", headers, b"", "1.1"))
+    jar.store(response.headers)
+
+
 async def test_roles_and_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     provider = FakeProvider(monkeypatch)
     file = tmp_path / "login.toml"
@@ -53,8 +63,10 @@ async def test_roles_and_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     access.require_same_origin(Request("GET", "/", Headers([("host", "console.example.org")]), b"", "1.1"))
     for allowed, team in enumerate(("none", "read", "write", "admin")):
         provider.claims = {"team": [team, *random_groups(400)]}
-        await provider.log_in(party, jar)
-        assert statuses(access, ("cookie", str(jar))) == [200] * allowed + [403] * (3 - allowed)
+        await log_in(provider, access, jar)
+        expected = [200] * allowed + [403] * (3 - allowed)
+        assert statuses(access, ("cookie", str(jar))) == expected
+        assert statuses(access, ("cookie", str(jar)), (KEY_HEADER, "secret")) == expected
     file.write_text("invalid")
     assert statuses(access, ("cookie", str(jar))) == [401] * 3
     assert statuses(access, (KEY_HEADER, "secret")) == [200] * 3
@@ -77,7 +89,7 @@ async def test_a_changed_login_file_ends_streams(tmp_path, monkeypatch, new_logi
     if new_login != "anonymous":
         file.write_text(LOGIN)
         provider.claims = {"team": "admin"}
-        await provider.log_in(access.relying_party, jar)
+        await log_in(provider, access, jar)
 
     async def events():
         while True:
@@ -95,20 +107,26 @@ async def test_a_changed_login_file_ends_streams(tmp_path, monkeypatch, new_logi
         await anext(stream)
 
 
-async def test_a_logout_ends_only_its_session(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_logout_ends_only_its_session_and_outlasts_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     provider = FakeProvider(monkeypatch)
     file = tmp_path / "login.toml"
     file.write_text(LOGIN)
-    access = AccessControl("secret", is_open=True, login=LoginFile(str(file), b"secret"))
+
+    def start() -> AccessControl:
+        sessions = Sessions(tmp_path / "sessions")
+        return AccessControl("secret", is_open=True, login=LoginFile(str(file), b"secret"), sessions=sessions)
+
+    access = start()
     console = Console(LocalCluster(ClusterDirectory(str(tmp_path))), access, None, None)
     cookies = []
     for subject in ("ann", "bob"):
         provider.claims = {"sub": subject, "team": "admin"}
-        await provider.log_in(access.relying_party, jar := CookieJar())
+        await log_in(provider, access, jar := CookieJar())
         cookies.append(("cookie", str(jar)))
     headers = Headers([("host", "127.0.0.1"), cookies[0]])
     assert (await console(Request("GET", "/oidc/logout", headers, b"", "1.1"))).status == 405
-    assert not access.has_unexpired_logouts
     assert (await console(Request("POST", "/oidc/logout", headers, b"", "1.1"))).status == 200
-    assert [statuses(access, cookie) for cookie in cookies] == [[401] * 3, [200] * 3]
-    assert access.has_unexpired_logouts
+    for each in (access, start()):
+        assert [statuses(each, cookie) for cookie in cookies] == [[401] * 3, [200] * 3]

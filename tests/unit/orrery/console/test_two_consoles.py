@@ -34,5 +34,5 @@ async def test_sessions_are_independent(tmp_path: Path) -> None:
     assert consoles[1].find_principal(request("authorization", f"Bearer {token}")) is None
     jar.store((await consoles[1].log_in(login)).headers)
     assert has_sessions() == [True, True]
-    jar.store((await consoles[0].log_out(login)).headers)
+    await consoles[0].log_out(request("cookie", str(jar)))
     assert has_sessions() == [False, True]

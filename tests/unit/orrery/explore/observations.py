@@ -3,8 +3,24 @@
 from collections.abc import Sequence
 from typing import Any
 
-from cluster.pipeline.log_entry import FaultHints, LogEntry
+from cluster.pipeline.core import FaultSupport
+from cluster.pipeline.log_entry import FaultHints, LogEntry, Role
+from cluster.sql.requests import SqlProtocol
 from orrery.explore.observation import ErrorText, Failure, Observation
+from services.broker.api.faults.support import KafkaFaultSupport
+from services.broker.api.sqs.faults import SqsFaults
+from services.cache.requests.faults import RedisFaultSupport
+from services.documents.api.faults import DynamoDbFaults
+from services.objects.api.s3.faults import S3FaultSupport
+
+_SUPPORTS = {
+    "dynamodb": DynamoDbFaults,
+    "kafka": KafkaFaultSupport,
+    "postgres": SqlProtocol,
+    "redis": RedisFaultSupport,
+    "s3": S3FaultSupport,
+    "sqs": SqsFaults,
+}
 
 
 def request(
@@ -33,6 +49,7 @@ def request(
         is_in_transaction=is_in_transaction,
         identity=identity,
         block_s=block_s,
+        role=_SUPPORTS.get(protocol, FaultSupport).roles.get(operation, Role.OTHER),
     )
     empty: dict[str, Any] = dict.fromkeys(("node", "connection", "user", "code", "denial", "message", "trace_id"), "")
     usual = {"time": 0.0, "access": "write", "outcome": "ok", "status": 0, "duration_s": 0.001}

@@ -31,3 +31,10 @@ def test_a_short_injected_message_counts_only_as_that_of_an_exception():
 def test_a_server_error_that_supertest_rejects_is_recognized():
     assert mentions_fault('Error: expected 200 "OK", got 503 "Service Unavailable"', "error", None)
     assert not mentions_fault("want 1000, got 500", "error", None)
+
+
+def test_the_words_of_a_server_s_drivers_count_only_for_its_protocol():
+    for protocol, is_recognized in ("postgres", True), ("redis", False):
+        faulted = replace(request(f"{protocol}:SELECT"), fault="error", code="40P01")
+        assert mentions_fault("cursor already closed", "drop-response", faulted) == is_recognized
+        assert mentions_fault("ERROR: deadlock detected", "error", faulted) == is_recognized

@@ -2,7 +2,7 @@
 
 from orrery.explore import explorer
 from orrery.explore.settings import Settings
-from orrery.supervision.supervisor import NodeFailed
+from orrery.supervision.readiness import NodeFailed
 
 
 def test_the_stop_reason_does_not_announce_a_log(monkeypatch):

@@ -22,7 +22,7 @@ from tests.unit.orrery.explore.observations import request
 def test_a_tests_own_rule_is_not_taken_for_the_explorers(monkeypatch, logged, counted, faults, hits):
     pairs = [each.split(" ") for each in logged]
     pages = [[request(f"redis:{name}", fault=fault, time=1e12) for name, fault in pairs]]
-    node = SimpleNamespace(skip=lambda _: None, read=lambda _: pages.pop() if pages else [])
+    node = SimpleNamespace(skip=lambda _: None, read=lambda _: pages.pop() if pages else [], overwritten=hits)
     response = SimpleNamespace(rules=[SimpleNamespace(id="1", hits=counted)])
     client = SimpleNamespace(add=lambda _: response, clear=lambda: response)
     monkeypatch.setattr(job_cluster, "ControllerProcess", lambda *_: SimpleNamespace(data_dir="", close=lambda: None))
@@ -32,4 +32,5 @@ def test_a_tests_own_rule_is_not_taken_for_the_explorers(monkeypatch, logged, co
     cluster.start_recording("redis:INCR:a#2 drop-response")
     entries, found = cluster.stop_recording()
     cluster.close()
+    assert cluster.has_lost_requests == bool(node.overwritten)
     assert ([position for position, entry in enumerate(entries) if entry.fault], found) == (faults, hits)

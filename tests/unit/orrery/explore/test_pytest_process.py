@@ -44,6 +44,8 @@ class FakeCluster:
     def start_recording(self, rule) -> None:
         pass
 
+    has_lost_requests = False
+
     def stop_recording(self):
         return [], 0
 

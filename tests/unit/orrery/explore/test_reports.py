@@ -11,12 +11,12 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from cluster.pipeline.faults.rule import KINDS, escape_resource
-from cluster.pipeline.log_entry import FaultHints, LogEntry
 from orrery.explore.report import explanation
 from orrery.explore.report.reporter import Reporter
 from orrery.explore.report.summary import Summary
 from orrery.explore.results import Difference, Exploration, Interruption, Rerun
 from plugin.errors import OperatorError
+from tests.unit.orrery.explore.observations import request
 
 MARKUP = "<script>alert(1)</script> '\"&$(id)`id`\\ é\x1b[2J\n\udcff"
 RULE = "dynamodb:UpdateItem:accounts#1 drop-response"
@@ -28,24 +28,8 @@ def _in_project(tmp_path, monkeypatch):
 
 
 def entry(name, *, fault="", resource="accounts", is_applied=True, expiry_s=0.0, time=0.0, identity=""):
-    protocol, operation = name.split(":")
-    hints = FaultHints(kinds=[], worthwhile_kinds=[], is_applied=is_applied, is_idempotent=True, expiry_s=expiry_s)
-    hints.identity = identity
-    blank = dict.fromkeys(("node", "connection", "user", "code", "denial", "message", "trace_id"), "")
-    return LogEntry(
-        **blank,
-        time=time,
-        protocol=protocol,
-        operation=operation,
-        access="write",
-        resources=[resource],
-        has_more_resources=False,
-        outcome="ok",
-        status=0,
-        duration_s=0.001,
-        fault=fault,
-        hints=hints,
-    )
+    hints = {"is_applied": is_applied, "expiry_s": expiry_s, "identity": identity}
+    return request(f"{name}:{resource}", (), fault=fault, time=time, **hints)
 
 
 def rerun(test="test_credit", rule=RULE, outcome="wrong-result", **fields):
@@ -107,9 +91,9 @@ def test_the_cause_follows_from_the_requests(fault, earlier, fields, cause):
     ("result", "code", "last_line"),
     [
         (exploration(rerun(outcome="tolerated")), 0, "No findings."),
-        (exploration(rerun(outcome="tolerated"), unexplored=2), 0, "No findings in the reruns so far."),
-        (exploration(rerun(outcome="tolerated"), incomplete_tests={"a": ["x"]}), 0, "in the reruns so far."),
-        (exploration(rerun(outcome="tolerated"), stop_reason="interrupted"), 0, "in the reruns so far."),
+        (exploration(rerun(outcome="tolerated"), unexplored=2), 3, "No findings in the reruns so far."),
+        (exploration(rerun(outcome="tolerated"), incomplete_tests={"a": ["x"]}), 3, "in the reruns so far."),
+        (exploration(rerun(outcome="tolerated"), stop_reason="interrupted"), 3, "in the reruns so far."),
         (exploration(rerun(outcome="tolerated"), failing_tests=["a"]), 2, "1 test fails without faults."),
         (exploration(rerun(outcome="not-reached")), 2, "nothing was explored."),
         (exploration(stop_reason="no test sends a request"), 2, "no test sends a request."),
@@ -120,7 +104,11 @@ def test_only_an_explored_suite_is_clean(capsys, result, code, last_line):
     output = capsys.readouterr().out
     assert output.endswith(f"{last_line}\n")
     assert ("The result is incomplete" in output) == (last_line != "No findings.")
-    assert ("No findings" in output) == (not code) == (ET.parse("report.xml").find(".//error") is None)
+    assert ("No findings" in output) == (code != 2)
+    assert ("--allow-incomplete" in output) == (code == 3)
+    assert (ET.parse("report.xml").find(".//error") is None) == (code == 0)
+    assert Reporter(junit="report.xml", allow_incomplete=True).finish(result) == (2 if code == 2 else 0)
+    assert (ET.parse("report.xml").find(".//error") is None) == (code != 2)
 
 
 def test_names_stay_text_in_every_report(capsys):

@@ -34,7 +34,7 @@ def test_each_reference_names_the_variable_that_compose_uses():
     assert project["settings"]["cache.password"] == "${CACHE_PASSWORD}"
     assert project["env"] == {
         "REPORTS": "${REPORTS}",
-        "CACHE_URL": "redis://:${CACHE_PASSWORD}@localhost:6379",
+        "CACHE_URL": "redis://:${CACHE_PASSWORD}@${ORRERY_HOST}:${ORRERY_REDIS_PORT}",
         "REDIS_PASSWORD": "${CACHE_PASSWORD}",
     }
 
@@ -65,15 +65,15 @@ services:
 """
 
 
-@pytest.mark.parametrize(("dotenv", "expected"), [("A=first\nB=second\n", "${A}"), ("B=second\n", "second")])
+@pytest.mark.parametrize(("dotenv", "expected"), [("A=first\nB=second\n", "${A}"), ("B=second\n", "${PASSWORD_OF_DB")])
 def test_a_password_never_refers_to_the_default_of_another_variable(dotenv, expected, capsys):
     write(".env", dotenv)
     _, embedded = override(NESTED_PASSWORD)
     for project in (embedded, convert(NESTED_PASSWORD)):
-        assert project["settings"]["postgres.password"] == expected
+        assert project["settings"]["postgres.password"].startswith(expected)
         assert project["settings"]["cache.password"] == "${B}"
-    warning_count = capsys.readouterr().out.count("db: its password is not in the compose file")
-    assert warning_count == (2 if expected == "second" else 0)
+    task_count = capsys.readouterr().out.count("db: its password is private")
+    assert task_count == (0 if expected == "${A}" else 2)
 
 
 @pytest.mark.parametrize("options", [[], ["--override"]])

@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 
 from orrery.init.command import format_project
 from orrery.init.compose_program import load_project_files
-from orrery.init.plan import make_container_plan, make_plan
+from orrery.init.plan import make_plan
 from orrery.project.file import load_project
 from plugin.errors import OperatorError
 from tests.unit.mutations import mutations_of
@@ -108,15 +108,6 @@ def test_only_a_file_that_reads_variables_gets_env_file_and_escapes():
     assert project["settings"]["postgres.password"] == "a${B}"
 
 
-def test_a_plan_for_the_container_copies_the_password():
-    write(".env", "PW=hunter2")
-    write("compose.yml", "services: {db: {image: postgres, environment: {POSTGRES_PASSWORD: $PW}}}")
-    plan = make_container_plan(load_project_files(["compose.yml"], {}), {})
-    project = tomllib.loads(format_project(plan.total))
-    assert project["settings"]["postgres.password"] == "hunter2"
-    assert "env_file" not in project
-
-
 def test_an_env_file_with_an_invalid_line_is_not_listed(capsys):
     write("cache.env", "REDIS_PASSWORD=first\nnot an assignment\n")
     project = convert("services: {cache: {image: bitnami/redis, env_file: cache.env}}")
@@ -134,7 +125,12 @@ def test_addresses_in_mounted_files_are_converted_or_reported(capsys):
           pgsql: {image: postgres}
           redis: {image: redis}
     """)
-    assert project["env"] == {"DB_HOST": "localhost", "REDIS_HOST": "localhost"}
+    assert project["env"] == {
+        "DB_HOST": "${ORRERY_HOST}",
+        "DB_PORT": "${PGPORT}",
+        "REDIS_HOST": "${ORRERY_HOST}",
+        "REDIS_PORT": "${ORRERY_REDIS_PORT}",
+    }
     assert "env_file" not in project
     assert (
         "These lines name replaced containers: config/database.yml:4 (pgsql:5432 is localhost:5432);"
@@ -166,7 +162,7 @@ def test_a_release_of_the_project_is_its_application():
           other: {image: example/crawler, environment: [QUEUE=redis://redis]}
           redis: {image: redis}
     """)
-    assert project["env"] == {"CACHE": "redis://localhost"}
+    assert project["env"] == {"CACHE": "${REDIS_URL}"}
 
 
 def test_a_built_server_is_replaced_unless_its_dockerfile_changes_it(capsys):
@@ -200,10 +196,46 @@ def test_the_services_of_a_workflow(capsys):
         "notifications.mail.offers_auth": False,
     }
     assert project["env"] == {
-        "DATABASE_URL": "postgres://shop:a$$b@localhost:5433/tests",
-        "REDIS_URL": "redis://localhost:6379/2",
+        "DATABASE_URL": "postgres://shop:a$$b@${PGHOST}:${PGPORT}/tests",
+        "REDIS_URL": "redis://${ORRERY_HOST}:${ORRERY_REDIS_PORT}/2",
     }
     assert "1. Remove db, cache, mail from the workflow's `services`" in capsys.readouterr().out
+
+
+def test_the_options_of_a_workflows_service():
+    project = convert("""
+        on: push
+        jobs:
+          test:
+            services:
+              db: {image: postgres, options: -p 5433:5432 --publish=5434:5432 --env=POSTGRES_DB=a -ePOSTGRES_USER=b}
+            env: {DB_HOST: 127.0.0.1, DB_PORT: 5433, OTHER: "http://localhost:3000"}
+    """)
+    assert project["ports"] == {"postgres": [5433, 5434]}
+    assert project["settings"] == {"postgres.database": "a", "postgres.user": "b"}
+    assert project["env"] == {"DB_HOST": "${ORRERY_HOST}", "DB_PORT": "${PGPORT}"}
+
+
+def test_each_job_of_a_workflow_keeps_its_service(capsys):
+    project = convert("""
+        on: push
+        jobs:
+          unit:
+            services: &unit
+              db: {image: postgres, env: {POSTGRES_DB: unit}, ports: [5432:5432]}
+              cache: {image: redis, ports: [6379:6379]}
+          same: {services: *unit}
+          browser:
+            services:
+              db: {image: postgres, env: {POSTGRES_DB: browser}, ports: [5432:5432]}
+              cache: {image: redis, ports: [6380:6379]}
+          other: {services: {db: {image: mysql}}}
+    """)
+    assert project["create"]["databases"] == ["unit", {"name": "browser", "owner": "postgres"}]
+    assert project["ports"] == {"redis": [6379, 6380]}
+    report = capsys.readouterr().out
+    assert report.endswith("Still needs `services`:\n  db of job other\n")
+    assert "same" not in report
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])

@@ -79,8 +79,11 @@ def test_the_project_name_is_a_variable(name, expected):
     assert containers("My.App/c.yml")["a"].image == expected
 
 
-@pytest.mark.parametrize(("source", "password"), [("file: dev.txt", "from-dev"), ("environment: PW", "${PW}")])
-def test_a_later_file_redefines_a_secret(source, password):
+@pytest.mark.parametrize(
+    ("source", "key", "value"),
+    [("file: dev.txt", "postgres.password_file", "dev.txt"), ("environment: PW", "postgres.password", "${PW}")],
+)
+def test_a_later_file_redefines_a_secret(source, key, value):
     write("dev.txt", "from-dev\n")
     write(".env", "PW=from-env")
     write("dev.yml", f"secrets: {{pw: {{{source}}}}}")
@@ -89,7 +92,7 @@ def test_a_later_file_redefines_a_secret(source, password):
           db: {image: postgres, environment: {POSTGRES_PASSWORD_FILE: /run/secrets/pw}, secrets: [pw]}
         secrets: {pw: {file: production.txt}}
     """
-    assert convert(text, "dev.yml")["settings"]["postgres.password"] == password
+    assert convert(text, "dev.yml")["settings"][key] == value
 
 
 def test_mistakes_for_which_compose_rejects_a_project_are_the_first_tasks(capsys):
@@ -112,15 +115,9 @@ def test_mistakes_for_which_compose_rejects_a_project_are_the_first_tasks(capsys
         "services: {cache: {image: redis}, web: {build: {args: {A: [b]}}}}",
     ],
 )
-def test_a_mistake_in_a_key_that_release_0_5_did_not_read_is_a_task(text, capsys):
+def test_a_mistake_in_a_secondary_key_is_a_task(text, capsys):
     assert convert(text)["services"] == ["redis"]
     assert "1. Correct compose.yml, line 1: " in capsys.readouterr().out
-
-
-def test_an_invalid_default_override_file_is_a_task(capsys):
-    write("compose.override.yml", "services: [a]")
-    assert convert("services: {cache: {image: redis}}")["services"] == ["redis"]
-    assert "line 1: `services` must be a mapping; only compose.yml was read" in capsys.readouterr().out
 
 
 def install_compose(config):

@@ -76,13 +76,13 @@ def test_the_override_mounts_a_directory_that_an_init_file_reads(report, path, n
 @both_modes
 def test_commands_options_and_proxy_labels_are_named(report, options):
     text = report(
-        "redis: {image: redis, command: 'redis-server --appendonly yes --timeout 5'}",
+        "redis: {image: redis, command: 'redis-server --appendonly yes --hz 5'}",
         "search: {image: 'elasticsearch:7.17.0', command: sh -c 'elasticsearch-plugin install icu; elasticsearch'}",
         "s3: {image: minio/minio, ports: ['9000:9000', '9001:9001'], labels: {traefik.a.rule: Host(`files.test`)}}",
         "app: {build: ., environment: {S3_ENDPOINT: 'http://files.test'}}",
         options=options,
     )
-    assert "these options are not converted: --timeout\n" in text
+    assert "these options are not converted: --hz\n" in text
     assert "search: its own command does not run;" in tasks(text)
     assert "no longer routes files.test to it; use the server's own address in S3_ENDPOINT" in tasks(text)
     assert "these published ports are not served: 9001" in text
@@ -106,9 +106,9 @@ def test_the_override_publishes_the_ports_of_a_container_on_the_servers_network(
     assert "not served" not in text
 
 
-def test_the_docker_host_becomes_localhost(report):
+def test_the_docker_host_becomes_the_clusters_address(report):
     report(f"{DB}, ports: ['5433:5432']}}", "app: {build: ., environment: {DB: 'pg://host.docker.internal:5433'}}")
-    assert 'DB = "pg://localhost:5433"' in Path("orrery.toml").read_text()
+    assert 'DB = "pg://${PGHOST}:${PGPORT}"' in Path("orrery.toml").read_text()
 
 
 def test_connections_in_both_directions_are_tasks(report):
@@ -147,11 +147,10 @@ def test_a_list_of_variables_is_complete(report):
     assert ", ".join(names) in report(f"{DB}}}", f"app: {{build: ., depends_on: [db], environment: [{variables}]}}")
 
 
-def test_the_override_reports_only_the_password_of_an_environment_file(report):
+def test_the_override_reports_no_other_secret_of_an_environment_file(report):
     write("all.env", "POSTGRES_PASSWORD=postgres\nSESSION_SECRET=abc")
     text = report("db: {image: 'postgres:16', env_file: all.env}", options=["--override"])
     assert "SESSION_SECRET" not in text
-    assert "its password is not in the compose file" in tasks(text)
 
 
 def test_the_override_keeps_private_and_built_servers_with_their_reasons(report):

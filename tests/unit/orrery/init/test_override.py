@@ -96,17 +96,15 @@ def test_orrery_gets_the_strongest_restart_policy_of_the_servers(db, redis, expe
 @pytest.mark.parametrize(
     ("definition", "is_discarded"),
     [
-        ("image: redis", True),
-        ("image: minio/minio, command: server /data", True),
-        ("image: redis, volumes: [/data, '/etc/localtime:/etc/localtime']", True),
-        ("image: postgres, volumes: ['./schema.sql:/docker-entrypoint-initdb.d/schema.sql']", True),
+        ("image: opensearchproject/opensearch", True),
+        ("image: minio/minio, command: server /files", True),
+        ("image: 'postgres:15', environment: [PGDATA=/pg/data]", True),
+        ("image: redis", False),
         ("image: redis, volumes: ['./redis:/data']", False),
         ("image: postgres, volumes: ['db:/var/lib/postgresql/data']", False),
         ("image: mailhog/mailhog", False),
-        ("image: 'postgres:15', volumes: ['db:/var/lib/postgresql']", True),
         ("image: 'postgres:18', volumes: ['db:/var/lib/postgresql']", False),
         ("image: 'postgres:15', environment: [PGDATA=/pg/data], volumes: ['db:/pg']", False),
-        ("image: redis, volumes: ['redis:/var/lib/redis']", True),
         ("image: minio/minio, command: server /files, volumes: ['s3:/files']", False),
         ("image: rustfs/rustfs, command: /data, volumes: ['s3:/data']", False),
     ],
@@ -169,10 +167,30 @@ def test_a_password_refers_to_the_servers_own_variable():
     assert project["settings"]["postgres.password"] == "${DB_PASSWORD:-changethis}"
 
 
-def test_a_copied_password_is_a_task(capsys):
-    Path("db.env").write_text("POSTGRES_PASSWORD=private")
-    override("services: {db: {image: 'postgres:16', env_file: db.env, volumes: ['db:/var/lib/postgresql/data']}}")
-    assert "To do:\n  1. db: its password is not in the compose file" in capsys.readouterr().out
+@pytest.mark.parametrize(
+    ("definition", "volumes"),
+    [
+        ("image: 'postgres:15', volumes: ['db:/var/lib/postgresql']", ["/var/lib/postgresql/data"]),
+        ("image: postgres", ["/var/lib/postgresql", "/var/lib/postgresql/data"]),
+        ("image: 'postgres:18', volumes: ['db:/var/lib/postgresql']", None),
+        (
+            "image: minio/minio, command: server /files, volumes: [/files, {type: tmpfs, target: /a}]",
+            ["/files", "/data"],
+        ),
+    ],
+)
+def test_the_placeholder_inherits_the_anonymous_volumes(definition, volumes):
+    services, _ = override(f"services: {{server: {{{definition}}}}}")
+    assert services["server"].get("volumes") == volumes
+
+
+@pytest.mark.parametrize(("networks", "added"), [("back", ["orrery-published"]), ("back, front", ["front"])])
+def test_orrery_has_a_network_that_publishes_ports(networks, added):
+    text = f"services: {{cache: {{image: redis, networks: [{networks}]}}}}\nnetworks: {{back: {{internal: true}}}}"
+    services, _ = override(text)
+    assert list(services["orrery"]["networks"]) == ["back", *added]
+    document = yaml.load(Path("compose.orrery.yml").read_text(), Loader)
+    assert ("networks" in document) == (added != ["front"])
 
 
 def test_the_password_of_a_second_server_is_not_reported_as_omitted(capsys):

@@ -6,7 +6,7 @@ import botocore.session
 import pytest
 
 from orrery.project.aws_files import aws_isolation
-from orrery.project.inherited import without_redirections
+from plugin.client_variables import without_redirections
 
 CLUSTER = {"AWS_ACCESS_KEY_ID": "cluster", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_ENDPOINT_URL": "http://127.0.0.1:1"}
 CONFIG = """

@@ -1,15 +1,16 @@
 """The parts of a project with PostgreSQL that need no server."""
 
 import socket
+from pathlib import Path
 
 import pytest
 
-from orrery.project.environment import local_ports, require_defined_variables
+from orrery.project.environment import require_defined_variables
 from orrery.project.file import parse_project
-from orrery.project.inherited import without_redirections
 from orrery.project.options import check_project
-from orrery.project.overridden_tests import describe_overrides
+from orrery.project.overridden_tests import find_harmful_variables
 from orrery.project.port_guard import reject_other_servers
+from plugin.client_variables import without_redirections
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory, ClusterState
 from services.postgres.operations.init_files import copy_init_files
@@ -33,7 +34,7 @@ def test_an_invalid_entry_names_its_line(entry, message, tmp_path):
 
 @pytest.mark.parametrize(
     ("name", "content", "message"),
-    [("b.sql", "SELECT 1;".encode("utf-16-le"), "b.sql is not text"), ("b.sql.gz", b"plain", "b.sql.gz: not in gzip")],
+    [("b.sql", b"PGDMP\0", "b.sql is not text"), ("b.sql.gz", b"plain", "b.sql.gz: not in gzip")],
 )
 def test_an_unreadable_file_fails_before_the_first_one_runs(name, content, message, tmp_path):
     (tmp_path / "a.sql").touch()
@@ -71,12 +72,6 @@ def test_a_service_from_the_command_line_defines_its_variables(monkeypatch):
     with pytest.raises(OperatorError, match="add postgres to `services`"):
         check_project(project)
     check_project(project, ["postgres"])
-
-
-def test_a_url_without_a_port_implies_the_standard_one():
-    assert (
-        local_ports("postgresql+psycopg://me:pw@localhost/shop") == local_ports("jdbc:postgresql://localhost") == [5432]
-    )
 
 
 def test_tests_do_not_start_while_another_server_has_the_port(tmp_path):
@@ -122,19 +117,23 @@ VARIABLES = {
         (".env.test", "# DATABASE_URL=x\nOLD_DATABASE_URL=x\nDB_HOST=localhost\nDB_DATABASE=shop", None),
     ],
 )
-def test_a_variable_that_overrides_the_database_of_the_tests_is_reported(name, content, variable, tmp_path):
+def test_a_variable_that_overrides_the_database_of_the_tests_is_found(name, content, variable, tmp_path):
     (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / name).write_bytes(content.encode())
-    project = parse_project("", tmp_path / "orrery.toml")
-    cause = describe_overrides(project, VARIABLES).partition(",")[0]
-    assert cause == (f"{variable} overrides {name}" if variable else "")
-    assert describe_overrides(project, {}) == ""
+    harmful = find_harmful_variables(tmp_path, VARIABLES)
+    assert harmful == ({variable: Path(name)} if variable else {})
+    assert find_harmful_variables(tmp_path, {}) == {}
+
+
+def test_a_variable_that_selects_the_development_mode_is_found(tmp_path):
+    variables = {"NODE_ENV": "development", "APP_ENV": "testing", "ENV_FILE": "a", "DJANGO_SETTINGS_MODULE": "shop.dev"}
+    assert list(find_harmful_variables(tmp_path, variables)) == ["NODE_ENV", "DJANGO_SETTINGS_MODULE"]
 
 
 def test_a_url_without_a_database_leaves_the_choice_to_rails(tmp_path):
     (tmp_path / "config").mkdir()
     (tmp_path / "config/database.yml").write_text(RAILS.format("database: shop_test"))
-    assert describe_overrides(parse_project("", tmp_path / "orrery.toml"), {"DATABASE_URL": "postgres://db"}) == ""
+    assert find_harmful_variables(tmp_path, {"DATABASE_URL": "postgres://db"}) == {}
 
 
 def test_a_variable_can_be_named_unset():

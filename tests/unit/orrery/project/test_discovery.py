@@ -68,3 +68,11 @@ def test_reset_does_not_wipe_a_parent_cluster_unasked(root, capsys):
     assert main(["reset", "--yes"]) == 2
     assert "name it with --data-dir" in capsys.readouterr().err
     assert (root / "shop/.orrery/state.json").exists()
+
+
+@pytest.mark.parametrize(("kind", "has_own_cluster"), [("worktrees", True), ("modules", False)])
+def test_a_nested_worktree_is_a_checkout_of_its_own(kind, has_own_cluster, tmp_path):
+    (tmp_path / "orrery.toml").touch()
+    (tmp_path / "nested").mkdir()
+    (tmp_path / "nested/.git").write_text(f"gitdir: {tmp_path}/.git/{kind}/nested\n")
+    assert locate(tmp_path / "nested").data_dir == (".orrery" if has_own_cluster else str(tmp_path / ".orrery"))

@@ -1,14 +1,13 @@
 """`${NAME}` and `env_file` in a project file."""
 
 import os
-from types import SimpleNamespace
 
 import pytest
 
-from orrery.project.environment import application_variables
 from orrery.project.file import parse_project
 from orrery.project.options import check_project
 from plugin.errors import OperatorError
+from tests.unit.orrery.project.decisions import decide
 
 
 def test_the_shell_precedes_env_file_which_precedes_dotenv(tmp_path):
@@ -36,7 +35,7 @@ def test_a_file_without_env_file_keeps_the_meaning_that_it_had_in_release_0_5(tm
     project = parse_project(text, tmp_path / "orrery.toml", os.environ)
     assert project.settings == ["cache.password=${A}$${A}${B:-b}${C}$x"]
     assert project.warnings == []
-    assert application_variables(None, SimpleNamespace(services=["cache"]), project, {}) == {"LOG_LEVEL": "info"}
+    assert decide(project, {}) == {"LOG_LEVEL": "info"}
 
 
 def test_a_dollar_sign_without_an_escape_is_rejected_with_its_line(tmp_path):
@@ -64,5 +63,5 @@ def test_the_application_gets_its_env_file_without_variables_that_redirect_clien
     (tmp_path / "app.env").write_text("KEY=b\nLEVEL=file\nAWS_PROFILE=real\nREDIS_URL=c\nREDIS_PASSWORD=d\nDB=e\n")
     text = 'env_file = ["app.env"]\nunset = ["DB"]\n[env]\nBOTH = "${ONLY_FOR_REFERENCES}${REDIS_PASSWORD}"'
     project = parse_project(text, tmp_path / "orrery.toml", os.environ)
-    variables = application_variables(None, SimpleNamespace(services=["cache"]), project, {"REDIS_URL": "own"})
+    variables = decide(project, {"REDIS_URL": "own"}, ["cache", "objects"])
     assert variables == {"KEY": "b", "REDIS_URL": "own", "BOTH": "ad"}

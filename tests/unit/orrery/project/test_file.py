@@ -9,13 +9,12 @@ from pathlib import Path
 import pytest
 
 from orrery.main import main
-from orrery.project.environment import project_variables
 from orrery.project.file import load_project, parse_project
-from orrery.project.inherited import without_redirections
 from orrery.project.options import check_project, combine_options
+from plugin.client_variables import without_redirections
 from plugin.errors import OperatorError
-from plugin.local.state import ClusterDirectory, ClusterState
 from plugin.resources import Bucket, Queue, Topic
+from tests.unit.orrery.project.decisions import decide
 
 FILE = """\
 services = ["redis", "s3", "sqs", "kafka"]
@@ -189,9 +188,8 @@ def test_expansion(monkeypatch, capsys):
     monkeypatch.setenv("INHERITED", "${x}")
     monkeypatch.setenv("REDIS_URL", "redis://production.invalid")
     project = parse_project('[env]\nA = "$$1 ${OWN}${INHERITED} $"\nB = "${A}${NONE:-!}"\nC = "${REDIS_URL}"')
-    cluster = ClusterDirectory("unused"), ClusterState("127.0.0.1", 0, "small", "")
-    assert project_variables(*cluster, project, {"OWN": "o"}) == {"A": "$1 o${x} $", "B": "$1 o${x} $!"}
-    project_variables(*cluster, project, {"OWN": "o"})
+    assert decide(project, {"OWN": "o"}) == {"OWN": "o", "A": "$1 o${x} $", "B": "$1 o${x} $!"}
+    decide(project, {"OWN": "o"})
     assert capsys.readouterr().err.count("line 4: C is omitted, because REDIS_URL is not set") == 1
 
 

@@ -123,6 +123,7 @@ def test_without_namespaces_the_warning_names_the_variables():
     assert f"  redis: in CACHE_HOST, JOBS, use localhost:{port} for port 6379\n" in result.stderr
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @needs_namespaces
 @pytest.mark.skipif(not can_unshare("--net"), reason="network namespaces are not available")

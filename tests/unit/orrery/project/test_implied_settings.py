@@ -1,5 +1,7 @@
 """The service name `elasticsearch`, which also turns on a setting and a variable."""
 
+import pytest
+
 from orrery.project.file import parse_project
 from orrery.project.options import combine_options
 from plugin.local.environment import client_environment
@@ -32,3 +34,19 @@ def test_the_variable_depends_on_the_setting(tmp_path):
 def test_init_chooses_it_for_an_elasticsearch_image(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert convert("services:\n  search: {image: 'elasticsearch:8.1.0'}\n")["services"] == ["elasticsearch"]
+
+
+@pytest.mark.parametrize(
+    ("container", "expected"),
+    [
+        ("image: 'elasticsearch:8.1.0'", None),
+        ("image: 'elasticsearch:7.17.0'", "never"),
+        ("image: 'elasticsearch:8.1.0', environment: [action.destructive_requires_name=false]", "never"),
+        ("image: opensearchproject/opensearch", None),
+        ("image: opensearchproject/opensearch, environment: [action.destructive_requires_name=true]", "always"),
+    ],
+)
+def test_init_keeps_the_containers_rule_for_deletions_by_pattern(tmp_path, monkeypatch, container, expected):
+    monkeypatch.chdir(tmp_path)
+    project = convert(f"services:\n  search: {{{container}}}\n")
+    assert project.get("settings", {}).get("search.destructive_requires_name") == expected

@@ -8,7 +8,6 @@ import pytest
 from orrery.project import port_guard
 from orrery.project.file import load_project
 from orrery.testing import Cluster, ClusterError
-from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory, ClusterState
 from tests.unit.free_ports import free_port
 
@@ -24,17 +23,6 @@ def test_the_probe_of_another_worker_is_not_a_server(tmp_path, monkeypatch):
         monkeypatch.setattr(port_guard.time, "sleep", lambda _: probe.close())
         port_guard.reject_other_servers(project, directory, STATE)
         assert probe.fileno() == -1
-
-
-@pytest.mark.parametrize("url", ["redis://localhost/0", "redis://127.0.0.1:6379"])
-def test_a_variable_must_not_name_the_persistent_cluster(tmp_path, monkeypatch, url):
-    (tmp_path / "orrery.toml").write_text(f'[env]\nCACHE = "{url}"')
-    project = load_project(tmp_path / "orrery.toml")
-    directory = ClusterDirectory(str(tmp_path / "temporary"))
-    port_guard.reject_other_servers(project, directory, STATE)
-    monkeypatch.setattr(port_guard, "_is_held", lambda held, port: (held.root.name, port) == (".orrery", 6379))
-    with pytest.raises(OperatorError, match="line 2: CACHE is an address of the cluster"):
-        port_guard.reject_other_servers(project, directory, STATE)
 
 
 @pytest.mark.slow

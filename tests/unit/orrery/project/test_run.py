@@ -71,8 +71,8 @@ def run(*command, **options):
 
 
 def test_streams_exit_code_and_environment(monkeypatch, temporary):
-    removed = ("AWS_ENDPOINT_URL_S3", "AWS_PROFILE", "AWS_SESSION_TOKEN", "REDIS_URL", "ETCDCTL_USER")
-    for name in (*removed, "ORRERY_DATA_DIR", "AWS_STORAGE_BUCKET_NAME", "https_proxy"):
+    removed = ("AWS_ENDPOINT_URL_S3", "AWS_PROFILE", "AWS_SESSION_TOKEN", "ETCDCTL_USER")
+    for name in (*removed, "REDIS_URL", "ORRERY_DATA_DIR", "AWS_STORAGE_BUCKET_NAME", "https_proxy"):
         monkeypatch.setenv(name, "inherited")
     Path("orrery.toml").write_text('dev = true\n[create]\ncommands = ["echo seed"]\n[env]\nKV = "${ETCDCTL_ENDPOINTS}"')
     script = """import json, os, urllib.request
@@ -83,6 +83,7 @@ except OSError: exit(3)"""
     seen = json.loads(done.stdout)
     assert (done.returncode, seen["input"], seen["AWS_STORAGE_BUCKET_NAME"]) == (3, "typed", "inherited")
     assert not seen.keys() & removed
+    assert seen["REDIS_URL"] == "inherited"  # The cluster has no cache, so this is the user's own server.
     assert Path(seen["ORRERY_DATA_DIR"]).parent == Path(seen["AWS_CONFIG_FILE"]).parents[1] == temporary
     assert "127.0.0.1" in seen["NO_PROXY"]
     assert "seed\n" in done.stderr
@@ -138,6 +139,7 @@ exit(6 if signal.SIGINT in signal.sigpending() else 5)"""
     os.close(terminal)
 
 
+@pytest.mark.rotating
 def test_resources_are_created_and_updated_with_users_and_tls():
     Path("orrery.toml").write_text(RESOURCES)
     done = run(*ORRERY, "run", "--users", "--secure", "--", sys.executable, "-c", INSPECT)
@@ -146,24 +148,13 @@ def test_resources_are_created_and_updated_with_users_and_tls():
     assert (len(topic["partitions"]), topic["configs"]) == (3, {"retention.ms": "70000"})
 
 
-def test_no_temporary_cluster_starts_while_the_projects_own_has_its_ports():
-    Path("orrery.toml").write_text(f'services = ["etcd"]\nprofile = "small"\nports = {{ etcd = {free_port()} }}')
-    try:
-        assert run(*ORRERY, "up", "-d").returncode == 0
-        result = run(*ORRERY, "run", "--ports", "auto", "--", "touch", "ran")
-    finally:
-        run(*ORRERY, "down")
-    assert (result.returncode, Path("ran").exists()) == (2, False)
-    assert "stop it with `orrery down`" in result.stderr
-    assert run(*ORRERY, "run", "--", "true").returncode == 0
-
-
-def test_no_temporary_cluster_starts_beside_another_server_on_the_files_ports():
+def test_a_moved_port_does_not_lead_to_another_server_on_the_files_port():
     with socket.create_server(("127.0.0.1", port := free_port())):
         Path("orrery.toml").write_text(f'services = ["etcd"]\nports = {{ etcd = {port} }}')
-        result = run(*ORRERY, "run", "--ports", "auto", "--", "true")
-        assert result.returncode == 2
-        assert "would reach that server" in result.stderr
+        script = f"import socket; socket.create_connection(('127.0.0.1', {port}))"
+        result = run(*ORRERY, "run", "--ports", "auto", "--", sys.executable, "-c", script)
+        has_namespaces = "has a private network" in result.stderr
+        assert ("ConnectionRefusedError" if has_namespaces else "would reach that server") in result.stderr
         assert run(*ORRERY, "run", "--ports", "etcd=off", "--", "true").returncode == 0
     assert run(*ORRERY, "run", "--", *ORRERY, "run", "--ports", "auto", "--", "true").returncode == 0
 
@@ -206,6 +197,7 @@ def test_a_closed_standard_error_and_an_ascii_locale_are_handled():
     assert "Traceback" not in result.stderr
 
 
+@pytest.mark.rotating
 def test_the_console_of_a_temporary_cluster_is_served_again_after_a_reset():
     program = """
 import os, urllib.request

@@ -110,3 +110,18 @@ def test_a_closed_pipe_ends_the_recording_without_a_further_entry(kv, command):
         process.stdout.close()
         assert process.wait(60) == 0
     assert not kv.leases
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_incomplete"),
+    [([], True), (["--lines=3"], True), (["--lines=2"], False), (["--lines=1", "--errors"], True)],
+)
+def test_a_warning_names_overwritten_entries_that_would_have_been_printed(
+    kv, cache, command, capsys, arguments, is_incomplete
+):
+    cache.log("old", age_s=4)
+    for age_s in (3, 2, 1):
+        kv.log("a", age_s=age_s)
+    kv.overwritten = 1
+    assert main([*command, "--json", *arguments]) == 0
+    assert ("overwrote 1 requests" in capsys.readouterr().err) == is_incomplete

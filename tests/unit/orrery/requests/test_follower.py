@@ -100,6 +100,7 @@ def test_overwritten_entries_are_counted(kv, follow, capsys):
     assert "kv-1 overwrote 3 requests" in warning
 
 
+@pytest.mark.slow
 def test_a_paused_node_does_not_delay_the_others(kv, cache, follow, capsys, monkeypatch):
     monkeypatch.setattr("orrery.requests.node_log.TIMEOUT_S", 60.0)
     monkeypatch.setattr(follower_module, "POLL_S", 0.01)

@@ -31,7 +31,7 @@ URL = os.environ["SESSIONS_URL"]
 def test_seeded(clean_orrery, attempt):
     assert command(URL, "INCR visits") == ":11"
     assert URL == clean_orrery.env["REDIS_URL"] + "/0"
-    assert (f":{os.environ['FIXED_PORT']}/" in URL) == ("PYTEST_XDIST_WORKER" not in os.environ)
+    assert (f":{os.environ['FIXED_NUMBER']}/" in URL) == ("PYTEST_XDIST_WORKER" not in os.environ)
 """
 
 
@@ -54,7 +54,7 @@ SESSIONS_URL = "${{REDIS_URL}}/0"
         (tmp_path / "test_it.py").write_text(tests)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
         environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "ORRERY_PORT_RANGE": AUTO_PORT_RANGE}
-        environment |= {"FIXED_PORT": str(port), "TMPDIR": str(tmp_path / "scratch"), **variables}
+        environment |= {"FIXED_NUMBER": str(port), "TMPDIR": str(tmp_path / "scratch"), **variables}
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
         assert list(tmp_path.glob("scratch/orrery-*")) == []
         with pytest.raises(ConnectionRefusedError):
@@ -79,6 +79,7 @@ def test_settings_that_are_read_at_import_name_the_cluster_of_the_fixtures(run, 
     assert "2 passed" in run(IMPORT_TIME_TESTS, *command)
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 def test_options_override_the_project_and_get_their_own_cluster_under_orrery_run(run):
     tests = """
@@ -133,7 +134,7 @@ def test_automatic_ports_avoid_those_of_the_project_file(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("script", "message"),
     [
-        ("#!/bin/sh\necho 'orrery 0.1.0 (Python 3.11.2)'", "is too old: Orrery 0.6 or later is needed"),
+        ("#!/bin/sh\necho 'orrery 0.1.0 (Python 3.11.2)'", "is too old: Orrery 0.7 or later is needed"),
         ("#!/bin/sh\necho 'unknown planet' >&2; exit 2", "did not print a version of Orrery, but 'unknown planet'"),
         ("#!/no/such/python", "cannot run"),
     ],
@@ -259,7 +260,7 @@ def test_same_value(clean_orrery, monkeypatch):
 def test_undo(clean_orrery, monkeypatch):
     monkeypatch.undo()
     assert os.environ["REDIS_URL"] == clean_orrery.env["REDIS_URL"]
-    assert "REDIS_HOST" not in os.environ
+    assert os.environ["REDIS_HOST"] == "127.0.0.1"
     monkeypatch.setenv("REDIS_URL", "changed")
     monkeypatch.setenv("REDIS_HOST", "changed")
 @pytest.mark.usefixtures("clean_orrery")
@@ -281,7 +282,7 @@ class TestUnit(TestMethods, unittest.TestCase):
     def setup_method(self, _):
         TestMethods.setup_method(self)
 def test_restored():
-    assert os.environ["REDIS_URL"] == os.environ["REDIS_HOST"] == "inherited"
+    assert os.environ["REDIS_URL"].startswith("redis://") and os.environ["REDIS_HOST"] == "127.0.0.1"
 """
 
 
@@ -360,9 +361,9 @@ def test_a_wiped_cluster_is_reported(run):
 def test_an_earlier_test_cannot_break_the_controller_that_has_started_before_the_collection(run, damage):
     tests = f"""
 import os
-from orrery.testing.plugin import _PREPARED
+from orrery.testing.plugin import _RESERVED
 def test_first(request, tmp_path):
-    prepared = request.config.stash[_PREPARED]._prepared_controller
+    prepared = request.config.stash[_RESERVED]._prepared_controller
     {damage}
 def test_second(clean_orrery):
     assert clean_orrery.status()
@@ -370,24 +371,23 @@ def test_second(clean_orrery):
     assert "2 passed" in run(tests, *PYTEST)
 
 
-def test_the_controller_starts_before_the_collection_and_gets_the_later_variables(run, tmp_path):
+def test_the_controller_that_has_reserved_the_cluster_starts_it(run, tmp_path):
     tests = """
 import os, pytest
-from orrery.testing.plugin import _PREPARED
-os.mkdir("later")
-os.environ["TMPDIR"] = os.path.abspath("later")
+from orrery.testing.plugin import _RESERVED
+URL = os.environ["REDIS_URL"]
 @pytest.fixture(scope="session", autouse=True)
 def prepared(request):
-    return request.config.stash[_PREPARED]._prepared_controller
+    return request.config.stash[_RESERVED]._prepared_controller
 def test_it(prepared, orrery_cluster):
     assert orrery_cluster._controller is prepared
-    assert orrery_cluster.data_dir.startswith(os.environ["TMPDIR"])
+    assert orrery_cluster.env["REDIS_URL"] == URL
 """
     assert "1 passed" in run(tests, *PYTEST)
     tests = """
-from orrery.testing.plugin import _PREPARED
+from orrery.testing.plugin import _RESERVED
 def test_unused(request):
-    open("pid", "w").write(str(request.config.stash[_PREPARED]._prepared_controller.pid))
+    open("pid", "w").write(str(request.config.stash[_RESERVED]._prepared_controller.pid))
 """
     assert "1 passed" in run(tests, *PYTEST)
     with pytest.raises(ProcessLookupError):

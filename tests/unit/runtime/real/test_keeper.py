@@ -44,6 +44,7 @@ async def test_commands_get_their_input_and_report_their_exit_codes(tmp_path):
     assert not Path(keeper.temporary_directory).exists()
 
 
+@pytest.mark.slow
 @on_linux
 async def test_a_daemon_ends_with_its_command(tmp_path):
     async with started(tmp_path) as (keeper, lines):
@@ -82,6 +83,7 @@ async def test_a_second_keeper_is_rejected(tmp_path, monkeypatch):
                 pass
 
 
+@pytest.mark.slow
 async def test_descendants_are_found_with_and_without_proc(tmp_path, monkeypatch):
     async with started(tmp_path) as (keeper, lines):
         keeper.spawn(["sh", "-c", "echo $$ >&2; exec sleep 60"], ENVIRONMENT)

@@ -4,9 +4,9 @@ import random
 from typing import Any
 
 from services.cache.commands.table import BlockOnKeys
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.buckets import distinct_buckets
 from services.cache.node import Node
-from services.cache.session import Session
 
 
 class ManualClock:

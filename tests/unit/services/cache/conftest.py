@@ -8,13 +8,13 @@ from collections.abc import Iterator
 import pytest
 
 from services.cache.commands.table import lookup_command
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.database import Effect
 from services.cache.keyspace.keyspace_snapshot import KeyspaceSnapshot
 from services.cache.node import Node
 from services.cache.replication.apply import EffectApplier, join_string_writes
 from services.cache.replication.change_history import encode_effects, split_into_changes
 from services.cache.replication.digest import KeyDigests
-from services.cache.session import Session
 from tests.unit.services.cache.client import Client, ManualClock, SeededRandomness, databases_of
 
 

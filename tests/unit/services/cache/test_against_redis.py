@@ -13,10 +13,10 @@ import hiredis
 import pytest
 
 from services.cache.commands.table import BlockOnKeys
+from services.cache.dispatch.session import Session
 from services.cache.node import Node
+from services.cache.protocol.reply import CommandError
 from services.cache.protocol.writer import encode_error, encode_reply
-from services.cache.reply import CommandError
-from services.cache.session import Session
 from tests.unit.services.cache.client import Client, ManualClock, SeededRandomness
 from tests.unit.services.cache.random_commands import GROUPS, UNORDERED, fill_template, parse_templates
 from tests.waiting import until

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from net.http import HttpError
-from services.cache import glob
+from services.cache.algorithms import glob
 from services.cache.operations.browsing.connection import REPLY_BYTES_MAX, Connection
 from services.cache.operations.browsing.search import search
 from services.cache.operations.browsing.sources import Collection, Element, Keys

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
 from tests.unit.services.cache.client import Client
 
 

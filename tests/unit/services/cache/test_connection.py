@@ -12,10 +12,11 @@ from prometheus_client import CollectorRegistry, generate_latest
 from cluster.pipeline.metrics import RequestMetrics
 from orrery.console import samples
 from runtime.real import EventLoopNet, SystemRandomness
-from services.cache.connection import ABANDONED_S_MAX
 from services.cache.node import Node
-from services.cache.port import CachePort
 from services.cache.replication.relay import PrimaryRelays
+from services.cache.server.connection import ABANDONED_S_MAX
+from services.cache.server.connection_state import State
+from services.cache.server.port import CachePort
 from tests.unit.free_ports import free_block
 from tests.unit.services.cache.client import Client, ManualClock
 from tests.unit.services.cache.test_port import SlowGate
@@ -82,7 +83,7 @@ async def test_all_commands_before_a_half_close_are_answered(server):
     sent = request(b"INCR", b"a") * 5000 + b"*2\r\n$4\r\nINCR"
     reader, writer = await server.connect(sent)
     writer.write_eof()
-    await until(lambda: any(connection._has_input_ended for connection in server.port.connections))
+    await until(lambda: any(connection.state is State.DRAINING for connection in server.port.connections))
     gate.has_capacity = True
     gate.held.pop()()
     assert await reader.read() == b"".join(b":%d\r\n" % count for count in range(1, 5001))
@@ -98,7 +99,7 @@ async def test_a_half_close_waits_for_wait_but_not_for_a_key(server):
 async def test_unbounded_wait_of_closed_client_times_out(server):
     reader, writer = await server.connect(b"WAIT 1 0\r\n")
     writer.write_eof()
-    await until(lambda: any(connection._has_input_ended for connection in server.port.connections))
+    await until(lambda: any(connection.state is State.DRAINING for connection in server.port.connections))
     server.tick(ABANDONED_S_MAX + 1)
     assert await reader.read() == b""
 
@@ -294,7 +295,7 @@ async def test_wait_covers_the_writes_before_it_in_the_same_pipeline(server, com
 
 @pytest.mark.parametrize("is_own", [True, False])
 async def test_messages_that_cannot_be_sent_yet_are_limited(server, monkeypatch, is_own):
-    monkeypatch.setattr("services.cache.reply_size.LIMIT_BYTES_MIN", 0)
+    monkeypatch.setattr("services.cache.protocol.reply_size.LIMIT_BYTES_MIN", 0)
     server.run("CONFIG", "SET", "proto-max-bulk-len", "1mb")
     server.run("CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0")
     server.port.gate = gate = SlowGate()

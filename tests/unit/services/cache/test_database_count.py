@@ -5,9 +5,9 @@ import pytest
 from services.cache.isolation.merging import OfflineLogEntry, merge_entries
 from services.cache.keyspace.keyspace_snapshot import KeyspaceSnapshot, load_databases
 from services.cache.node import Node
+from services.cache.protocol.reply import CommandError
 from services.cache.replication.apply import EffectApplier
 from services.cache.replication.change_history import ChangeHistory, encode_effects
-from services.cache.reply import CommandError
 from tests.unit.services.cache.client import Client, ManualClock, SeededRandomness, databases_of
 
 WRITES = [

@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from services.cache.keyspace.buckets import KEYS_MAX
 from services.cache.keyspace.expiries import _HEAP_SIZE_MAX, ExpiryIndex
 
@@ -29,6 +31,7 @@ def test_due_keys_are_popped_exactly_once() -> None:
     assert {key: expiries.get(key) for key in plain} == plain
 
 
+@pytest.mark.slow
 def test_repeated_renewal_uses_bounded_memory() -> None:
     expiries = ExpiryIndex()
     for time_ms in range(3 * _HEAP_SIZE_MAX, 0, -1):

@@ -9,8 +9,8 @@ from plugin.errors import OperatorError
 from services.cache.commands import export
 from services.cache.keyspace.keyspace_snapshot import KeyspaceSnapshot
 from services.cache.operations.importing import commands, migration
+from services.cache.protocol.reply import CommandError
 from services.cache.rdb.files import KeyRecord, RdbFile
-from services.cache.reply import CommandError
 from tests.unit.services.cache.client import databases_of
 from tests.unit.services.cache.sample_data import fill
 from tests.waiting import until

@@ -4,15 +4,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from services.cache.commands.table import Argv
-from services.cache.fast_path import FAST_PATHS
+from services.cache.dispatch.fast_path import FAST_PATHS
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.database import Effect
 from services.cache.node import Node
+from services.cache.protocol.reply import CommandError
 from services.cache.protocol.writer import encode_error, encode_reply
 from services.cache.replication.apply import JOINED_ARGUMENTS_MAX, EffectApplier, join_string_writes
 from services.cache.replication.change_history import encode_effects
 from services.cache.replication.state import CacheState
-from services.cache.reply import CommandError
-from services.cache.session import Session
 from tests.unit.services.cache.client import ManualClock, SeededRandomness, databases_of
 
 KEYS = st.sampled_from([b"a", b"b", b"{a}b", b"list"])
@@ -21,7 +21,7 @@ TIMES = st.sampled_from([b"1", b"30", b"0", b"01", b"x", b"1700000001000", b"160
 CALLS = st.one_of(
     st.tuples(st.sampled_from([b"GET", b"get", b"INCR", b"incr"]), KEYS),
     st.tuples(st.sampled_from([b"SET", b"set"]), KEYS, VALUES),
-    st.tuples(st.just(b"SET"), KEYS, VALUES, st.sampled_from([b"EX", b"px", b"PXAT", b"NX"]), TIMES),
+    st.tuples(st.just(b"SET"), KEYS, VALUES, st.sampled_from([b"EX", b"px", b"exat", b"PXAT", b"NX"]), TIMES),
     st.tuples(st.just(b"SET"), KEYS, VALUES, st.just(b"NX")),
     st.tuples(st.sampled_from([b"LPOP", b"RPOP", b"rpop", b"DEL", b"WATCH"]), KEYS),
     st.tuples(st.sampled_from([b"LPUSH", b"rpush", b"SADD", b"RPOP", b"PEXPIRE", b"HSET"]), KEYS, VALUES),
@@ -117,6 +117,12 @@ def test_a_run_of_commands_is_replicated_as_one_effect() -> None:
         b"MSET n0 1 n1 1 n2 1",
         b"RPOP l 2",
     ]
+
+
+def test_an_invalid_score_leaves_no_empty_sorted_set() -> None:
+    run = _RecordingNode(b"0")
+    run.run_fast_path([[b"ZADD", b"z", b"x", b"member"], [b"EXISTS", b"z"]])
+    assert run.replies[-2:] == [b"-ERR value is not a valid float\r\n", b":0\r\n"]
 
 
 def test_only_adjacent_string_writes_on_one_database_are_joined() -> None:

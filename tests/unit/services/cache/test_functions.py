@@ -5,9 +5,9 @@ import pytest
 from services.cache.commands.functions import library_sources
 from services.cache.commands.server_state import restore_server_state
 from services.cache.keyspace.database import Effect
+from services.cache.protocol.reply import CommandError
 from services.cache.rdb.crc64 import crc64
 from services.cache.rdb.values import VERSION_8_8
-from services.cache.reply import CommandError
 from tests.unit.services.cache.client import Client
 
 LIBRARY = """#!lua name=mine

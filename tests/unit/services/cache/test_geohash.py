@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.cache.geohash import LATITUDE_MAX, SearchArea, decode, distance_m, encode
+from services.cache.algorithms.geohash import LATITUDE_MAX, SearchArea, decode, distance_m, encode
 
 _LONGITUDES = st.floats(-180, 180) | st.sampled_from([-180.0, -179.9, 0.0, 179.9, 180.0])
 _LATITUDES = st.floats(-LATITUDE_MAX, LATITUDE_MAX) | st.sampled_from([-LATITUDE_MAX, 0.0, 85.0, LATITUDE_MAX])

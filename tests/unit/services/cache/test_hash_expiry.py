@@ -10,11 +10,8 @@ from services.cache.rdb.values import decode_value, encode_value
 from services.cache.replication.digest import value_digest
 from services.cache.replication.snapshot import CacheStateMachine
 from services.cache.replication.state import CacheState
-from services.cache.reply import CommandError
 from services.cache.values.hash import Hash
 from tests.unit.services.cache.client import Client
-
-COMMANDS_OF_EARLIER_RELEASES = {b"SET", b"DEL", b"HSET", b"HDEL", b"PEXPIREAT", b"XADD", b"XTRIM", b"XDEL", b"XACK"}
 
 
 def stored(client, key=b"h"):
@@ -180,57 +177,6 @@ def test_field_expiry_frees_memory(client):
     client("HGET", "h", "a")
     expire_actively(client)
     assert client.node.keyspace.memory.used == 0
-
-
-def test_field_deadlines_are_rejected_while_a_member_runs_an_earlier_release(client):
-    client("HSETEX", "h", "EX", 10, "FIELDS", 1, "f", "v")
-    payload = client("DUMP", "h")
-    client("HSET", "h", "f", "old")
-    client.node.has_old_release_members = lambda: True
-    for argv in (
-        ("HEXPIRE", "h", 10, "FIELDS", 1, "f"),
-        ("HGETEX", "h", "EX", 10, "FIELDS", 1, "f"),
-        ("HSETEX", "h", "EX", 10, "FIELDS", 1, "f", "new"),
-        ("RESTORE", "h", 0, payload, "REPLACE"),
-    ):
-        with pytest.raises(CommandError, match="until all cache nodes are upgraded"):
-            client(*argv)
-    assert stored(client) == Hash.from_columns([b"f"], [b"old"])
-
-
-@pytest.mark.parametrize("is_expired", [False, True])
-@pytest.mark.parametrize(
-    "text",
-    [
-        "DELEX text IFEQ v",
-        "SET text w IFEQ v KEEPTTL",
-        "MSETEX 2 text w other w XX",
-        "MSETEX 2 text w other w EX 5",
-        "HGETDEL hash FIELDS 1 f",
-        "HGETEX hash PX 0 FIELDS 1 f",
-        "HSETEX hash FXX KEEPTTL FIELDS 1 f w",
-        "HPERSIST hash FIELDS 1 f",
-        "XACKDEL stream g ACKED IDS 1 1-1",
-        "XDELEX stream DELREF IDS 1 1-1",
-        "XTRIM stream MAXLEN 0 DELREF",
-        "XADD stream NOMKSTREAM DELREF MAXLEN 1 2-1 f v",
-    ],
-)
-def test_other_new_commands_replicate_as_commands_of_earlier_releases(client, text, is_expired):
-    client("SET", "text", "v")
-    client("HSET", "hash", "f", "v")
-    client("XADD", "stream", "1-1", "f", "v")
-    client("XGROUP", "CREATE", "stream", "g", 0)
-    client("XREADGROUP", "GROUP", "g", "c", "STREAMS", "stream", ">")
-    for key in ("text", "hash", "stream"):
-        client("EXPIRE", key, 10)
-    client.clock.now_s += 10 * is_expired
-    client.node.has_old_release_members = lambda: True
-    effects = record_effects(client)
-    client(*text.split())
-    assert {argv[0] for argv in effects} <= COMMANDS_OF_EARLIER_RELEASES
-    assert not {b"IFEQ", b"DELREF"} & {word for argv in effects for word in argv}
-    expire_actively(client)
 
 
 def test_keepttl_does_not_keep_the_deadline_of_an_expired_key(client):

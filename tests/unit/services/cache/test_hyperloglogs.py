@@ -2,8 +2,8 @@
 
 import pytest
 
-from services.cache import hyperloglog
-from services.cache.reply import CommandError
+from services.cache.algorithms import hyperloglog
+from services.cache.protocol.reply import CommandError
 from tests.unit.services.cache.client import Client
 
 

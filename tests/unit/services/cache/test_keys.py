@@ -6,9 +6,9 @@ from contextlib import closing
 
 import pytest
 
-from services.cache.glob import matcher
+from services.cache.algorithms.glob import matcher
 from services.cache.keyspace.keyspace_snapshot import KeyspaceSnapshot, load_databases
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
 from tests.unit.net.rpc.virtual_loop import run_virtually
 from tests.unit.services.cache.client import Client
 

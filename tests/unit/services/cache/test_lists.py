@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from services.cache.reply import NULL_ARRAY_REPLY
+from services.cache.protocol.reply import NULL_ARRAY_REPLY
 from services.cache.values.list import ListValue
 from tests.unit.services.cache.client import Client
 
@@ -17,6 +17,12 @@ def test_lrem_with_the_lowest_count_removes_all_matches(client: Client) -> None:
     assert client("LRANGE", "list", 0, -1) == [b"b"]
 
 
+def test_linsert_after_the_last_element(client: Client) -> None:
+    client("RPUSH", "list", "a")
+    client("LINSERT", "list", "AFTER", "a", "b")
+    assert client("LRANGE", "list", 0, -1) == [b"a", b"b"]
+
+
 @pytest.mark.slow
 def test_multi_block_list_matches_python_list() -> None:
     rng = random.Random(1)
@@ -27,19 +33,21 @@ def test_multi_block_list_matches_python_list() -> None:
         place = rng.randrange(len(plain) + 1)
         match number % 8:
             case 0 | 1:
-                value.append(elements)
+                value.push(elements, is_first=False)
                 plain += elements
             case 2:
-                value.prepend(elements)
+                value.push(elements, is_first=True)
                 plain[:0] = elements[::-1]
             case 3 | 4:
                 value.insert(place, elements[0])
                 plain.insert(place, elements[0])
             case 5:
                 count = min(len(elements), len(plain))
-                assert value.pop_head(count) == plain[:count]
-                assert value.pop_tail(len(plain[count:]) // 2) == plain[count:][::-1][: len(plain[count:]) // 2]
-                plain = plain[count : count + len(plain[count:]) - len(plain[count:]) // 2]
+                assert value.pop(count, is_first=True) == plain[:count]
+                del plain[:count]
+                half = len(plain) // 2
+                assert value.pop(half, is_first=False) == plain[::-1][:half]
+                del plain[len(plain) - half :]
             case 6:
                 assert value.remove(elements[0], -2) == min(2, plain.count(elements[0]))
                 for _ in range(min(2, plain.count(elements[0]))):

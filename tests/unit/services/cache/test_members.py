@@ -5,7 +5,7 @@
 
 import pytest
 
-from services.cache.reply import NULL_ARRAY_REPLY, CommandError
+from services.cache.protocol.reply import NULL_ARRAY_REPLY, CommandError
 from services.cache.values.sorted_set import ENTRIES_PACKED_MAX
 from tests.unit.services.cache.client import Client
 

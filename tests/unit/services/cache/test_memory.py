@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
 from tests.unit.services.cache.client import Client
 from tests.waiting import until
 

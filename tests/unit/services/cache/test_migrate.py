@@ -8,8 +8,8 @@ import pytest
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from services.cache.commands import migrate
 from services.cache.node import Node
-from services.cache.port import CachePort
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
+from services.cache.server.port import CachePort
 from tests.unit.free_ports import free_port
 from tests.unit.services.cache.client import Client, ManualClock
 from tests.waiting import until

@@ -7,17 +7,17 @@ from typing import Any
 import pytest
 
 from cluster.service.members import build_identity, member_id
-from services.cache import cluster_mode
 from services.cache.commands.table import Argv, BlockOnKeys
+from services.cache.dispatch import cluster_mode
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.slots import SHARDS
 from services.cache.node import Node
+from services.cache.protocol.reply import CommandError
 from services.cache.replication.change_history import encode_effects
 from services.cache.replication.delegations import ShardTransfer
 from services.cache.replication.state import AnnounceAddresses, BeginEpoch, CacheState, Effects
-from services.cache.reply import CommandError
-from services.cache.sentinel import Sentinel
-from services.cache.session import Session
-from services.cache.topology import ClusterView, ReplicaProgress, Topology
+from services.cache.server.sentinel import Sentinel
+from services.cache.server.topology import ClusterView, ReplicaProgress, Topology
 from tests.unit.net.rpc.virtual_loop import run_virtually
 from tests.unit.services.cache.client import Client, ManualClock, SeededRandomness
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
 from tests.unit.services.cache.client import Client
 
 MOVE = "local job = redis.call('RPOP', 'waiting') redis.call('LPUSH', 'active', job) return job"

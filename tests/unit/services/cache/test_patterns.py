@@ -2,9 +2,9 @@
 
 import random
 
-from services.cache import patterns
-from services.cache.glob import matcher
-from services.cache.patterns import PatternIndex
+from services.cache.algorithms import patterns
+from services.cache.algorithms.glob import matcher
+from services.cache.algorithms.patterns import PatternIndex
 
 
 def test_index_matches_linear_scan():

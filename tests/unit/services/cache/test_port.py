@@ -8,7 +8,7 @@ import pytest
 
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness, real_runtime
 from services.cache.node import Node
-from services.cache.port import AlwaysOpenGate, CachePort
+from services.cache.server.port import AlwaysOpenGate, CachePort
 from tests.unit.free_ports import free_port
 from tests.waiting import until
 

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from services.cache.node import Node
+from services.cache.protocol.reply import CommandError
 from services.cache.rdb.crc64 import crc64
 from services.cache.rdb.files import KeyRecord, LibraryRecord, RdbFile
 from services.cache.rdb.primitives import MalformedRdb, UnsupportedRdb
 from services.cache.rdb.values import decode_dump, decode_value, dump_payload_version, encode_dump, encode_value
-from services.cache.reply import CommandError
 from services.cache.values.stream import Stream
 from tests.unit.services.cache.client import Client, databases_of
 from tests.unit.services.cache.sample_data import LIBRARY, fill

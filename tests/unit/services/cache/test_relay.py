@@ -6,8 +6,8 @@ import pytest
 
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from services.cache.node import Node
-from services.cache.port import CachePort
 from services.cache.replication.relay import PrimaryRelays
+from services.cache.server.port import CachePort
 from tests.unit.free_ports import free_block
 from tests.unit.services.cache.test_port import SlowGate
 from tests.waiting import until

@@ -6,10 +6,10 @@ import pytest
 
 from services.cache.commands.transactions import WRITES_TOO_LARGE
 from services.cache.node import Node
+from services.cache.protocol.reply import CommandError
+from services.cache.protocol.reply_size import REPLY_DISCARDED
 from services.cache.replication.apply import EffectApplier
 from services.cache.replication.change_history import encode_effects
-from services.cache.reply import CommandError
-from services.cache.reply_size import REPLY_DISCARDED
 from tests.unit.services.cache.client import Client, ManualClock, SeededRandomness
 
 VALUE = bytes(100_000)
@@ -17,7 +17,7 @@ VALUE = bytes(100_000)
 
 @pytest.fixture(autouse=True)
 def _data(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("services.cache.reply_size.LIMIT_BYTES_MIN", 0)
+    monkeypatch.setattr("services.cache.protocol.reply_size.LIMIT_BYTES_MIN", 0)
     client("CONFIG", "SET", "proto-max-bulk-len", "1mb")
     client("SET", "string", VALUE)
     client("HSET", "hash", "f", VALUE)
@@ -208,6 +208,7 @@ def test_a_transaction_stops_writing_at_the_limit(client: Client, long_claim: tu
     assert client("XPENDING", "s", long_claim[2], "-", "+", 1)[0][3] == 7
 
 
+@pytest.mark.slow
 def test_a_script_counts_its_replicated_writes(client: Client, long_claim: tuple, monkeypatch) -> None:
     monkeypatch.setattr("services.cache.scripts.invocation.COMMAND_BYTES_MAX", 1 << 20)
     with pytest.raises(CommandError, match="Script ended"):

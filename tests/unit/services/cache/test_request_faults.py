@@ -11,14 +11,14 @@ from cluster.pipeline.faults.injector import FaultInjector
 from cluster.pipeline.faults.messages import Claim, NewRule, NodeRule
 from cluster.pipeline.faults.rule import BASE_KINDS, Rule
 from services.cache.commands.table import iter_all_commands
-from services.cache.connection import ABANDONED_S_MAX
 from services.cache.keyspace.slots import SHARDS
 from services.cache.node import Node
-from services.cache.port import CachePort
 from services.cache.requests.faults import RedisFaultSupport
 from services.cache.requests.protocol import PROTOCOL, RedisProtocol
 from services.cache.requests.transient_errors import MESSAGES
-from services.cache.topology import ClusterView
+from services.cache.server.connection import ABANDONED_S_MAX
+from services.cache.server.port import CachePort
+from services.cache.server.topology import ClusterView
 from tests.unit.cluster.pipeline.standalone import Recorder, new_pipeline
 from tests.unit.services.cache.client import ManualClock, SeededRandomness
 from tests.unit.services.cache.test_port import SlowGate
@@ -229,7 +229,7 @@ async def test_delayed_responses_keep_the_order_of_replies_and_messages(cache):
     client.send("PING", "INCR a", "INCR b", "INCRBY b 5")
     assert await client.reply() == b"PONG"
     assert await run(cache.client(), "GET b", "PUBLISH news text") == [b"6", 1]
-    await until(lambda: client._connection._faults._delayed_replies._delays[1][0].done())
+    await until(lambda: client._connection._faults._backlog.delays[1].done())
     await settle()
     assert is_silent(client)
     cache.injector.clear()

@@ -10,12 +10,12 @@ from prometheus_client import CollectorRegistry
 from runtime.real import EventLoopNet
 from services.cache.commands.table import BlockOnKeys, iter_all_commands
 from services.cache.node import Node
-from services.cache.port import CachePort
 from services.cache.protocol.client import Client as NetworkClient
+from services.cache.protocol.reply import EncodedReply
 from services.cache.replication import relay
-from services.cache.reply import EncodedReply
 from services.cache.requests.protocol import RedisProtocol
-from services.cache.sentinel import Sentinel
+from services.cache.server.port import CachePort
+from services.cache.server.sentinel import Sentinel
 from tests.unit.cluster.pipeline.standalone import Recorder, new_pipeline
 from tests.unit.free_ports import free_port
 from tests.unit.services.cache import test_shared_users

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
 from services.cache.scripts import bit_and_struct, interpreter
 from tests.unit.services.cache.client import Client
 

@@ -5,7 +5,7 @@ import random
 import pytest
 from lupa.lua51 import LuaRuntime
 
-from services.cache.reply import CommandError
+from services.cache.protocol.reply import CommandError
 from services.cache.scripts.interpreter import _read_lua_source
 
 FILLERS = [

@@ -8,10 +8,10 @@ from services.cache.commands.server_state import dump_server_state, restore_serv
 from services.cache.commands.table import lookup_command
 from services.cache.keyspace.database import Effect
 from services.cache.node import Node
+from services.cache.protocol.reply import CommandError
 from services.cache.replication.change_history import encode_effects
 from services.cache.replication.roles import Event
 from services.cache.replication.state import CacheState, Effects
-from services.cache.reply import CommandError
 from services.cache.scripts import busy_scripts, script_cache
 from services.cache.scripts.interpreter import sha1_hex
 from tests.unit.services.cache.client import Client, ManualClock, SeededRandomness

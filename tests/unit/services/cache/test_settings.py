@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 
 from services import cache
+from services.cache.config import CacheSection
+from services.cache.dispatch.session import Session
 from services.cache.keyspace.database import Effect
-from services.cache.reply import CommandError
-from services.cache.session import Session
-from services.cache.settings import SETTINGS
+from services.cache.protocol.reply import CommandError
+from services.cache.settings import SETTINGS, parse_parameters
 from tests.unit.services.cache.client import Client
 
 
@@ -73,10 +74,9 @@ def test_every_parameter_is_used_or_explained_in_the_readme() -> None:
     inert = {name for name, each in SETTINGS.items() if each.is_inert}
     fixed = {name for name, each in SETTINGS.items() if each.refusal or len(each.choices) == 1 or each.low == each.high}
     assert (explained_inert, explained_fixed) == (inert, fixed)
-    # INFO shows parameters whether or not they have an effect.
-    source = "".join(
-        path.read_text() for path in folder.rglob("*.py") if path.name not in {"settings.py", "info.py", "metrics.py"}
-    )
+    # These files report or initialize parameters whether or not they have an effect.
+    reporting = {"settings.py", "info.py", "metrics.py", "main.py"}
+    source = "".join(path.read_text() for path in folder.rglob("*.py") if path.name not in reporting)
     used = {name for name in SETTINGS if f'"{name}"' in source} | {"latency-tracking"}
     assert used - fixed == SETTINGS.keys() - inert - fixed
 
@@ -86,3 +86,24 @@ def test_latency_tracking_controls_the_percentiles_of_info(client: Client) -> No
     assert b"latency_percentiles_usec_keys" in client("INFO", "latencystats")
     client("CONFIG", "SET", "latency-tracking", "no")
     assert b"latency_percentiles" not in client("INFO", "latencystats")
+
+
+def test_initial_parameters_are_parsed_as_in_config_set():
+    entries = ["maxmemory=1kb", "notify-keyspace-events=Ex", "client-output-buffer-limit=pubsub 0 0 0"]
+    assert list(parse_parameters(entries).values()) == [
+        1024,
+        b"xE",
+        b"normal 0 0 0 slave 268435456 67108864 60 pubsub 0 0 0",
+    ]
+
+
+@pytest.mark.parametrize("entry", ["unknown=1", "port=1", "requirepass=a", "maxmemory=much", "timeout"])
+def test_an_invalid_initial_parameter_is_rejected(entry):
+    with pytest.raises(ValueError, match="parameters: "):
+        CacheSection(parameters=(entry,))
+
+
+def test_config_set_does_not_change_the_reported_fsync_policy(client: Client) -> None:
+    client.node.settings.set_initial("appendfsync", b"always")
+    assert client("CONFIG", "SET", "appendfsync", "no") == "OK"
+    assert client("CONFIG", "GET", "appendfsync") == {b"appendfsync": b"always"}

@@ -12,10 +12,10 @@ from cluster.pipeline.authorization import enforce_permissions
 from cluster.users.authenticator import Authenticator
 from cluster.users.records import Grant
 from services.cache.commands.table import SIMPLE_COMMANDS, iter_all_commands
-from services.cache.connection import Connection
 from services.cache.node import Node
-from services.cache.port import CachePort
 from services.cache.requests.protocol import RedisProtocol
+from services.cache.server.connection import Connection
+from services.cache.server.port import CachePort
 from services.cache.users.grants import Access, required_access
 from services.cache.users.shared import SharedUsers
 from tests.unit.cluster.users.local_users import LocalUsers
@@ -222,7 +222,7 @@ async def test_quick_key_checks_admit_only_what_the_full_check_admits(cache: Cac
     read_only = Grant("cache", ("read",)).for_prefix(b"r:")
     for extra in (), (read_only,):
         client = await cache.log_in("ann", *extra, *(OWN.for_prefix(prefix) for prefix in prefixes))
-        user = client._connection._session.user
+        user = client._connection._session.modes.user
         own = prefixes[0] + b"1"
         assert user.key_checks[b"MSET"]([b"MSET", own, b"value", own, b"value"])
         for name, check in user.key_checks.items():

@@ -2,7 +2,9 @@
 
 import asyncio
 
-from services.cache.reply import MultiReply
+import pytest
+
+from services.cache.protocol.reply import CommandError, MultiReply
 from tests.unit.services.cache.client import Client
 
 
@@ -103,3 +105,10 @@ def test_tracking_table_eviction_sends_invalidation(client: Client) -> None:
     client("MGET", "a", "b")
     client("CONFIG", "SET", "tracking-table-max-keys", 1)
     assert client.pushed == [[b"invalidate", [b"a"]]]
+
+
+def test_a_full_disk_counts_as_a_rejected_call(client):
+    client.node.set_full_disk_reason("the disk is full")
+    with pytest.raises(CommandError, match="MISCONF"):
+        client("SET", "k", "v")
+    assert client.node.keyspace.statistics.usages["set"].rejected == 1

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from services.cache.reply import NULL_ARRAY_REPLY, CommandError
+from services.cache.protocol.reply import NULL_ARRAY_REPLY, CommandError
 from services.cache.values.stream import StreamIdMap
 from tests.unit.services.cache.client import Client
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from services.cache.lcs import lcs_length, lcs_matches
-from services.cache.reply import CommandError
+from services.cache.algorithms.lcs import lcs_length, lcs_matches
+from services.cache.protocol.reply import CommandError
 from tests.unit.services.cache.client import Client
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.cache.reply import NULL_ARRAY_REPLY, CommandError
+from services.cache.protocol.reply import NULL_ARRAY_REPLY, CommandError
 from tests.unit.services.cache.client import Client
 
 

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from prometheus_client import CollectorRegistry
 
+from cluster.aws.regions import Regions
 from cluster.replica.command_machine import StructStateMachine
 from cluster.replica.interface import DeferredCommandResult
 from cluster.replica.range_machine import RangeMachine
@@ -80,9 +81,8 @@ class LocalStore:
         shards._add(self._shard)
         group = LocalReplicatedState([StateReplica(ImmediateReplica(catalog), catalog)])
         randomness = SimpleNamespace(bytes=random.Random(1).randbytes)
-        self._store = store = Store(
-            group, shards, SystemClock(), SystemClock(), randomness, METRICS, str, self._has_feature
-        )
+        regions = Regions(has_feature=self._has_feature)
+        self._store = store = Store(group, shards, SystemClock(), SystemClock(), randomness, METRICS, str, str, regions)
         self.caller = FixedUser()
         self.pipeline = new_pipeline()
         self._api = DynamoDbApi(self.pipeline, self.caller, store, ResponseBudget())

@@ -28,6 +28,7 @@ LONG_NUMBERS = {"L": [number("1e125")] * 17_000}
 """A value whose size is 51 KB, and whose JSON has 2.3 MB."""
 
 
+@pytest.mark.slow
 def test_an_item_with_an_oversized_stored_form_is_rejected():
     store = filled_store()
     with pytest.raises(RequestError, match="Item size has exceeded"):

@@ -15,7 +15,7 @@ from tests.unit.services.documents.test_document_model import (
     numbers,
 )
 
-ARN = "arn:aws:dynamodb:eu-west-1:000000000000:table/things"
+ARN = "arn:aws:dynamodb:us-east-1:000000000000:table/things"
 OTHER_KEY = KEY | {"s": number(2)}
 LONG_NAME = "n" * 65536
 REPORTS = {"ReturnConsumedCapacity": "TOTAL", "ReturnItemCollectionMetrics": "SIZE"}

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from cluster.replica.record_format import decode_record, encode_record
 from services.documents.state import records
 from services.documents.state.catalog import Stream
 from services.documents.state.records import (
@@ -44,8 +45,8 @@ RECORDED = [
 
 @pytest.mark.parametrize(("record", "stored"), RECORDED)
 def test_records_keep_their_bytes(record, stored):
-    assert records.encode_record(record).hex() == stored
-    assert records.decode_record(bytes.fromhex(stored), type(record)) == record
+    assert encode_record(record).hex() == stored
+    assert decode_record(bytes.fromhex(stored), type(record)) == record
 
 
 def test_outcomes_without_the_last_field_are_readable():
@@ -53,7 +54,7 @@ def test_outcomes_without_the_last_field_are_readable():
         "019307cd03e8840095c4036f6c64c4036e6577c0c0c20195c0c093a4436f6465a47465787481a16101c0c20295c0c0c093c4"
         "026964c404686f6d65cd03e8c20395c0c0c0c0c3"
     )
-    assert records.decode_record(bytes.fromhex(stored), Receipt) == Receipt(7, 1000, OUTCOMES)
+    assert decode_record(bytes.fromhex(stored), Receipt) == Receipt(7, 1000, OUTCOMES)
 
 
 def test_keys_keep_their_bytes():
@@ -66,7 +67,7 @@ def test_keys_keep_their_bytes():
 
 def test_an_unknown_format_version_is_rejected():
     with pytest.raises(ValueError, match="unknown format version 02"):
-        records.decode_record(b"\x02\x00", int)
+        decode_record(b"\x02\x00", int)
 
 
 def test_a_stream_without_earlier_splits_can_be_decoded():

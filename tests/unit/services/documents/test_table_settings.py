@@ -26,23 +26,63 @@ def call_streams(store, action, **request):
     return store.send(f"DynamoDBStreams_20120810.{action}", msgspec.json.encode(request))
 
 
-def test_a_table_and_its_stream_have_the_region_of_its_creation():
+@pytest.mark.parametrize("is_name_taken", [False, True])
+def test_a_table_and_its_stream_have_the_region_of_its_creation(is_name_taken):
     store = LocalStore()
+    if is_name_taken:
+        store.call(
+            "CreateTable", **ON_DEMAND, StreamSpecification={"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}
+        )
     arn = "arn:aws:dynamodb:eu-west-1:000000000000:table/things"
     store.region = "eu-west-1"
     store.call("CreateTable", **ON_DEMAND, GlobalSecondaryIndexes=[INDEX])
-    store.region = "us-west-2"
     store.call("UpdateTable", **NAME, StreamSpecification={"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"})
-    store.call("PutItem", TableName=arn.replace("eu-west-1", "ap-south-1"), Item={"id": {"S": "a"}})
+    store.call("PutItem", TableName=arn, Item={"id": {"S": "a"}})
     table = describe(store)
     assert (table["TableArn"], table["GlobalSecondaryIndexes"][0]["IndexArn"]) == (arn, f"{arn}/index/by_id")
     assert table["LatestStreamArn"].startswith(f"{arn}/stream/")
-    elsewhere = {"StreamArn": table["LatestStreamArn"].replace("eu-west-1", "us-east-1")}
-    stream = call_streams(store, "DescribeStream", **elsewhere)["StreamDescription"]
+    named = {"StreamArn": table["LatestStreamArn"]}
+    stream = call_streams(store, "DescribeStream", **named)["StreamDescription"]
     assert stream["StreamArn"] == table["LatestStreamArn"]
     start = {"ShardId": stream["Shards"][0]["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
-    iterator = call_streams(store, "GetShardIterator", **elsewhere, **start)
+    iterator = call_streams(store, "GetShardIterator", **named, **start)
     assert [each["awsRegion"] for each in call_streams(store, "GetRecords", **iterator)["Records"]] == ["eu-west-1"]
+    (listed,) = call_streams(store, "ListStreams", **NAME)["Streams"]
+    assert (listed["StreamArn"], listed["TableName"]) == (table["LatestStreamArn"], "things")
+
+
+def test_regions_have_their_own_tables():
+    store = LocalStore()
+    key = {"id": {"S": "a"}}
+    regions = ("us-east-1", "eu-west-1")
+    for region in regions:
+        store.region = region
+        assert store.call("ListTables")["TableNames"] == []
+        assert store.call("CreateTable", **ON_DEMAND)["TableDescription"]["TableName"] == "things"
+        with pytest.raises(RequestError, match="already exists: things"):
+            store.call("CreateTable", **ON_DEMAND)
+        store.call("PutItem", **NAME, Item=key | {"from": {"S": "nowhere"}})
+        put = {"Put": NAME | {"Item": key | {"from": {"S": store.region}}}}
+        store.call("TransactWriteItems", TransactItems=[put], ClientRequestToken="in both regions")
+    for region in regions:
+        store.region = region
+        found = store.call("BatchGetItem", RequestItems={"things": {"Keys": [key]}})["Responses"]
+        assert found == {"things": [key | {"from": {"S": store.region}}]}
+    with pytest.raises(RequestError, match="it is in us-east-1, but the request is signed for eu-west-1"):
+        store.call("DeleteTable", TableName=RESOURCE["ResourceArn"])
+    store.region = "us-east-1"
+    store.call("DeleteTable", TableName=RESOURCE["ResourceArn"])
+    with pytest.raises(RequestError, match="exists in eu-west-1, not in us-east-1"):
+        store.call("DeleteTable", **NAME)
+
+
+def test_a_second_region_needs_upgraded_members():
+    store = LocalStore()
+    store.call("CreateTable", **ON_DEMAND)
+    store.is_upgraded = False
+    store.region = "eu-west-1"
+    with pytest.raises(RequestError, match="have been upgraded"):
+        store.call("CreateTable", **ON_DEMAND)
 
 
 @pytest.mark.parametrize(
@@ -114,28 +154,6 @@ def test_a_resource_policy_is_returned_as_it_was_set_and_deleted_with_its_table(
         store.call("GetResourcePolicy", **RESOURCE)
 
 
-def test_nothing_is_stored_that_an_older_member_would_drop():
-    store = LocalStore()
-    warm = {"WarmThroughput": {"ReadUnitsPerSecond": 20000}}
-    store.is_upgraded = False
-    store.region = "eu-west-1"
-    units = {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1}}
-    store.call(
-        "CreateTable", **TABLE, **units, **warm, GlobalSecondaryIndexes=[INDEX | units | warm], ResourcePolicy=POLICY
-    )
-    store.call("UpdateTable", **NAME, BillingMode="PAY_PER_REQUEST")
-    for action, request in ("UpdateTable", warm), ("UpdateContinuousBackups", RECOVERY):
-        with pytest.raises(RequestError, match="have been upgraded"):
-            store.call(action, **NAME, **request)
-    with pytest.raises(RequestError, match="have been upgraded"):
-        store.call("PutResourcePolicy", **RESOURCE, Policy=POLICY)
-    with pytest.raises(RequestError, match="no resource policy"):
-        store.call("GetResourcePolicy", **RESOURCE)
-    stored = msgspec.msgpack.encode(store.tables["things"])
-    assert b"settings" not in stored
-    assert b"region" not in stored
-
-
 def test_a_table_of_release_0_4_keeps_its_arn():
     stored = bytes.fromhex(
         "85a46e616d65a36f6c64a26964c4086969696969696969a9706172746974696f6e9192a26964a153a4736f727490a7696e6465786573"
@@ -143,7 +161,6 @@ def test_a_table_of_release_0_4_keeps_its_arn():
     )
     store = LocalStore()
     store.tables["old"] = msgspec.msgpack.decode(stored, type=Table)
-    store.region = "eu-west-1"
     table = store.call("DescribeTable", TableName="old")["Table"]
     assert table["TableArn"] == "arn:aws:dynamodb:us-east-1:000000000000:table/old"
 

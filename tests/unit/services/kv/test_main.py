@@ -116,7 +116,6 @@ async def test_lone_new_member_reports_missing_join_quorum(tmp_path: Path) -> No
         assert (await asyncio.to_thread(get, f"{admin}/info"))[1]["role"] == "joining"
         metrics = await asyncio.to_thread(read, f"{admin}/metrics")
         assert "orrery_raft_joining 1.0" in metrics
-        assert "orrery_raft_condemned_logs 0.0" in metrics, "its name in release 0.1"
         assert "orrery_raft_recovering 0.0" in metrics
     finally:
         stop.set("the test is over")

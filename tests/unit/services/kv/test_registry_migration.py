@@ -10,7 +10,6 @@ from cluster.replica.interface import ProposalTimeout
 from cluster.replica.local import LocalReplica
 from net.rpc.response_budget import ResponseBudget
 from runtime.real import SystemClock, SystemRandomness
-from services.kv import commands
 from services.kv.api.peer import GrpcLessorClient
 from services.kv.node import SystemGroup
 from services.kv.registry_migration import DONE, REGISTRY_PROCESS_RANGE, migrate_registry
@@ -57,8 +56,7 @@ async def test_records_and_leases_are_migrated_once(node: LocalNode) -> None:
     # The first attempt fails midway, and the retries resume from there.
     replica.fail_next(ProposalTimeout("lost"), applied=True)
     async with asyncio.timeout(10):
-        # The cluster is not new, so only a user's command may compact its history.
-        assert not await migrate_registry(node.node, system, lambda: False)
+        await migrate_registry(node.node, system)
     assert await user_keys(node) == [b"theirs"]
     moved = system_record(system, RECORD)
     beat = system_record(system, BEAT)
@@ -68,27 +66,15 @@ async def test_records_and_leases_are_migrated_once(node: LocalNode) -> None:
     assert [lease.ttl_s for lease in system.machine.store.leases] == [60]
 
     await node.kv.Put(PutRequest(key=RECORD + b"/forged"))
-    await migrate_registry(node.node, system, lambda: False)
+    await migrate_registry(node.node, system)
     assert system_record(system, RECORD + b"/forged") is None
 
 
 async def test_new_cluster_is_marked_migrated_before_user_writes(node: LocalNode) -> None:
     system, _ = new_system_group(node)
-    assert await migrate_registry(node.node, system, lambda: False)
+    await migrate_registry(node.node, system)
     assert system_record(system, DONE) is not None
     assert node.machine.store.revision == 1
-
-
-async def test_auto_compaction_defaults_on_only_for_new_clusters(
-    node: LocalNode,
-) -> None:
-    await node.kv.Put(PutRequest(key=b"early"))
-    system, _ = new_system_group(node)
-    assert await migrate_registry(node.node, system, lambda: True)
-    assert await migrate_registry(node.node, system, lambda: False)
-    marked, replica = new_system_group(node)
-    await replica.propose(commands.encode(commands.PUT, PutRequest(key=DONE)), timeout_s=1)
-    assert not await migrate_registry(node.node, marked, lambda: True)
 
 
 async def test_migration_waits_for_old_registry_processes(node: LocalNode) -> None:
@@ -97,7 +83,7 @@ async def test_migration_waits_for_old_registry_processes(node: LocalNode) -> No
     await node.kv.Put(PutRequest(key=RECORD, value=b"old"))
     await node.kv.Put(PutRequest(key=process, value=b"{}"))
     system.add_client_servicers(grpc.aio.server())
-    moving = asyncio.create_task(migrate_registry(node.node, system, lambda: False))
+    moving = asyncio.create_task(migrate_registry(node.node, system))
     await until(lambda: system.has_caught_up)
     await asyncio.sleep(0)
     assert await user_keys(node) == [RECORD, process]

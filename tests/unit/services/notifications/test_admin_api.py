@@ -22,7 +22,7 @@ async def test_the_number_of_attributes_is_limited():
 @pytest.mark.parametrize(("received", "decoded"), [(0, RUNNING_BYTES_MAX // 3), (RUNNING_BYTES_MAX // 3, 1)])
 async def test_the_size_of_the_running_calls_is_limited(received, decoded):
     may_return = asyncio.Event()
-    context = AsyncMock(request_bytes=received)
+    context = AsyncMock(request_bytes=received, invocation_metadata=tuple)
     call = NotificationsApi(MagicMock(), MagicMock())._admit(lambda _: may_return.wait())
     request = pb.PublishRequest(message="m" * decoded)
     calls = [asyncio.create_task(call(request, context)) for _ in range(3)]

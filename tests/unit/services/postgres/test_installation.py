@@ -3,6 +3,7 @@
 import pytest
 
 from cluster.deployment import catalog
+from cluster.external.directory import DATA
 from orrery.cli import doctor
 from orrery.maintenance import members
 from orrery.project.file import parse_project
@@ -11,7 +12,7 @@ from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
 from services.postgres.server import installation
-from services.postgres.server.installation import DATA, find_installation
+from services.postgres.server.installation import find_installation
 
 
 @pytest.fixture

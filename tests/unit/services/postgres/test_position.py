@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from cluster.clients.kv.errors import KvError
+from cluster.external.directory import DATA, HOME
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from net.security.tls import TlsSection
 from services.postgres.config import PostgresConfig, PostgresSection
@@ -16,7 +17,6 @@ from services.postgres.replication.links import Links
 from services.postgres.replication.position import CHECKPOINT_OFFSET, RUN_FILE, begin_run, encode_record
 from services.postgres.replication.roles import MemberStatus, derive_roles
 from services.postgres.replication.settings import PROMOTION_FILE
-from services.postgres.server.installation import DATA, HOME
 from services.postgres.server.instance import Instance
 
 SEGMENT_BYTES = 4096

@@ -13,11 +13,12 @@ from cluster.pipeline.faults.injector import FaultInjector
 from cluster.pipeline.faults.messages import NewRule, NodeRule
 from cluster.pipeline.metrics import RequestMetrics
 from cluster.pipeline.request_pattern import RequestPattern
+from cluster.sql.relay import SessionRelay
 from net.relay import RelayEnd
 from runtime.real import SystemClock, SystemRandomness
+from services.postgres.proxy.dialect import PostgresDialect
 from services.postgres.proxy.messages import HEAD_BYTES_MAX, Framer, encode_error
 from services.postgres.proxy.messages import encode_message as message
-from services.postgres.proxy.relay import SessionRelay
 from services.postgres.proxy.requests import PostgresProtocol
 from services.postgres.proxy.session import SERVER_BLOCK_BYTES, Session
 
@@ -91,7 +92,7 @@ class Connection:
             end.connection_made(Sink())
         protocol = PostgresProtocol(self.pipeline)
         self.session = Session(protocol, "client", {})
-        relay = SessionRelay(protocol, self.session, self.client, self.server)
+        relay = SessionRelay(protocol, PostgresDialect(), self.session, self.client, self.server)
         self.task = asyncio.create_task(relay.run())
 
     async def exchange(self, request: bytes, response: bytes) -> tuple[bytes, bytes]:

@@ -131,6 +131,7 @@ def test_a_restore_drops_only_patronis_keys():
     assert obsolete_keys({b"/orrery/postgres/sync": b"", b"/orrery/moved": b""}) == [b"/orrery/postgres/sync"]
 
 
+@pytest.mark.slow
 def test_the_modules_of_patroni_can_be_imported_in_their_order():
     pytest.importorskip("patroni")
     subprocess.run([sys.executable, "-I", "-c", f"import {', '.join(PATRONI_MODULES)}"], check=True)

@@ -7,7 +7,7 @@ import pytest
 
 from orrery.configuration.settings import parse_settings
 from orrery.project.file import load_project
-from orrery.project.inherited import without_redirections
+from plugin.client_variables import without_redirections
 from plugin.local.environment import client_environment, client_variables_with_secrets
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from services.postgres.config import PostgresSection

@@ -5,8 +5,9 @@ import random
 import pytest
 
 from cluster.pipeline.core import UNKNOWN
-from services.postgres.proxy.identity import identity_of
-from services.postgres.proxy.statements import VERBS, scan
+from cluster.sql.identity import identity_of
+from cluster.sql.statements import VERBS, scan
+from services.postgres.proxy.syntax import SYNTAX
 
 HIDDEN = "; COMMIT; DELETE FROM secret "
 LITERALS = [
@@ -26,7 +27,9 @@ LITERALS = [
 
 
 def describe(query: str) -> str:
-    return "; ".join(" ".join([each.verb, *(table.name for table in each.tables)]) for each in scan(query.encode()))
+    return "; ".join(
+        " ".join([each.verb, *(table.name for table in each.tables)]) for each in scan(query.encode(), SYNTAX)
+    )
 
 
 @pytest.mark.parametrize(
@@ -85,7 +88,7 @@ def test_verbs_and_tables(query: str, expected: str) -> None:
     ],
 )
 def test_writes(query: str, is_write: bool, is_idempotent: bool) -> None:
-    (statement,) = scan(query.encode())
+    (statement,) = scan(query.encode(), SYNTAX)
     assert (statement.is_write, statement.is_idempotent) == (is_write, is_idempotent)
 
 
@@ -100,7 +103,7 @@ def test_writes(query: str, is_write: bool, is_idempotent: bool) -> None:
     ],
 )
 def test_isolation_levels(query: str, expected: tuple[str, bool]) -> None:
-    assert [(each.isolation, each.is_for_session) for each in scan(query.encode())] == [expected]
+    assert [(each.isolation, each.is_for_session) for each in scan(query.encode(), SYNTAX)] == [expected]
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -118,7 +121,8 @@ def test_any_input_has_verbs_from_the_fixed_list(seed: int) -> None:
     words = " ".join(sorted(VERBS)) + " WITH AS FROM INTO TABLE SET WHERE END CASE ATOMIC ( ) . , ; ' \" $$ /* */ \\"
     pieces = [*words.encode().split(), b"\xff", b"a", b" ", b" ", b"\n"]
     for _ in range(1000):
-        for statement in scan(generator.choice([b" ", b""]).join(generator.choices(pieces, k=generator.randrange(12)))):
+        query = generator.choice([b" ", b""]).join(generator.choices(pieces, k=generator.randrange(12)))
+        for statement in scan(query, SYNTAX):
             assert statement.verb in {*VERBS, UNKNOWN}
 
 
@@ -131,13 +135,13 @@ def test_repetitive_input_is_scanned_in_linear_time(piece: str) -> None:
 @pytest.mark.parametrize("row", [b"(1, -2.5, $1, NULL, 'a;''b')", b"(E'\\'),(;')", b"(1 -- ),(;\n)", b"($$),(;$$)"])
 def test_skipping_rows_does_not_change_the_result(row):
     insert = b"INSERT INTO t VALUES " + b", ".join(50 * [row]) + b" ON CONFLICT DO NOTHING; "
-    first, second = scan(insert + b"TABLE u")
+    first, second = scan(insert + b"TABLE u", SYNTAX)
     assert (first.tables[0].name, first.is_idempotent) == ("t", True)
     assert (second.tables[0].name, second.offset) == ("u", len(insert))
 
 
 def identity(query: str) -> str:
-    return identity_of(scan(query.encode())[-1].text)
+    return identity_of(scan(query.encode(), SYNTAX)[-1].text, SYNTAX)
 
 
 @pytest.mark.parametrize(

@@ -97,6 +97,7 @@ async def test_a_malformed_message_is_rejected(execute, message):
         await execute(MD5_LOGIN + columns(1) + message + READY)
 
 
+@pytest.mark.slow
 async def test_damaged_responses_raise_only_the_documented_errors(execute):
     rng = random.Random(58)
     outcomes = set()

@@ -51,14 +51,11 @@ class BatchHarness:
 
 
 @pytest.fixture
-async def setup(request: pytest.FixtureRequest) -> AsyncIterator[BatchHarness]:
+async def setup() -> AsyncIterator[BatchHarness]:
     async with AsyncExitStack() as stack:
         settings = KvSection(txn_operations_max=SYSTEM_OPERATIONS_MAX)
-        has_leased_txn = getattr(request, "param", True)
         node = await stack.enter_async_context(
-            LocalNode.start(
-                clock=SystemClock(), random=SystemRandomness(), settings=settings, has_leased_txn=has_leased_txn
-            )
+            LocalNode.start(clock=SystemClock(), random=SystemRandomness(), settings=settings)
         )
         kv = KvClient([node.address], net=EventLoopNet(), random=SystemRandomness(), clock=SystemClock())
         stack.push_async_callback(kv.close)
@@ -134,10 +131,6 @@ def heartbeat_plan(lease: int, ttl_s: int = 60) -> WritePlan:
     return WritePlan(writes={key: PlannedKvWrite(key, HeartbeatRecord(ttl_s), lease)}, beats={key: ttl_s})
 
 
-with_both_releases = pytest.mark.parametrize("setup", [True, False], ids=["current", "0.5"], indirect=True)
-
-
-@with_both_releases
 async def test_a_batch_grants_the_leases_of_its_heartbeats(setup: BatchHarness) -> None:
     await setup.node.lease.LeaseGrant(LeaseGrantRequest(ID=2, TTL=62))  # As if by an earlier attempt.
     assert await setup.commit_all(*(heartbeat_plan(lease, 60 + lease) for lease in (1, 2, 3))) == [True] * 3
@@ -147,7 +140,6 @@ async def test_a_batch_grants_the_leases_of_its_heartbeats(setup: BatchHarness) 
         assert (status.grantedTTL, status.keys) == (60 + lease, [PREFIX + b"beats/n1/c%d" % lease])
 
 
-@with_both_releases
 async def test_a_rejected_grant_fails_only_its_plan(setup: BatchHarness) -> None:
     plans = [heartbeat_plan(1, ttl_s=1 << 62), heartbeat_plan(2)]
     refused, outcome = await asyncio.gather(*map(setup.batches.commit, plans), return_exceptions=True)

@@ -3,12 +3,15 @@
 import asyncio
 import random
 
+import pytest
 from prometheus_client import CollectorRegistry
 
 from cluster.delivery import DeliveryFailed, QueueTarget
 from cluster.replica import LocalReplica
 from cluster.replica.record_machine import in_memory_state_machine
 from cluster.replica.state import StateReplica
+from runtime import clock_offset
+from runtime.clock_offset import ClockOffset, Stage, Unfinished
 from runtime.tasks import TaskScope
 from services.scheduler.commands import DeleteSchedule, PutSchedule
 from services.scheduler.dispatcher import MISSING_DEAD_LETTER_ATTEMPTS_MAX, Dispatcher, after_failure
@@ -71,3 +74,49 @@ async def test_attempt_of_a_deleted_schedule_does_not_finish_the_run_of_a_new_on
         await until(lambda: state.history("s"))
         scope.cancel()
     assert [(run.state, run.error) for run in state.history("s")] == [("failed", "rejected")]
+
+
+class BlockedSender:
+    """A sender whose deliveries succeed once `released` is set."""
+
+    def __init__(self):
+        self.released = asyncio.Event()
+        self.run_ids = set()
+
+    async def send(self, target, run_id, *arguments, **options):
+        await self.released.wait()
+        self.run_ids.add(run_id)
+
+
+@pytest.mark.parametrize(
+    ("overlap", "minutes", "run_count", "capped"),
+    [("allow", [20], 20, []), ("skip", [3], 3, []), ("allow", [20, 20], 40, []), ("allow", [500], 101, ["schedule s"])],
+)
+async def test_an_advance_starts_its_runs_after_it_has_returned(monkeypatch, overlap, minutes, run_count, capped):
+    monkeypatch.setattr(clock_offset, "DELIVERY_WAIT_S_MAX", 0)
+    monkeypatch.setattr("services.scheduler.dispatcher.START_PAUSE_S", 0)
+    monkeypatch.setattr("services.scheduler.dispatcher.RECORD_PAUSE_S", 0)
+    machine = in_memory_state_machine(SchedulerState)
+    replicas = StateReplica(LocalReplica(machine), machine)
+    state = machine.state
+    sender = BlockedSender()
+    offset = ClockOffset(is_adjustable=True)
+
+    def now_ms():
+        return 1000 + int(offset.offset_s * 1000)
+
+    metrics = SchedulerMetrics(CollectorRegistry())
+    dispatcher = Dispatcher(replicas, state, sender, now_ms, random.Random(1), metrics, offset=offset)
+    offset.on_advance(Stage.CONSEQUENCES, dispatcher.catch_up)
+    schedule = Schedule("s", "every 60s", QueueTarget("jobs"), overlap=overlap, missed="skip")
+    await replicas.propose(PutSchedule(schedule, 60_000, 0))
+    async with TaskScope("test") as scope:
+        scope.spawn(dispatcher.run(), name="run")
+        results = [await offset.advance(count * 60) for count in minutes]
+        await until(lambda: state.pending)
+        sender.released.set()
+        await until(lambda: state.cursors["s"].due_ms > now_ms() and not state.pending)
+        assert await offset.advance(0) == Unfinished()
+        scope.cancel()
+    assert results[-1] == Unfinished(["schedule s"], capped)
+    assert len(sender.run_ids) == run_count  # With the limit, the last run is on time.

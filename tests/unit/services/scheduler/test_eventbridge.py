@@ -7,11 +7,12 @@ from types import SimpleNamespace
 import pytest
 
 from cluster.delivery import QueueTarget
+from cluster.replica.record_format import decode_record
 from net.http import Headers, Request
 from services.scheduler.api.eventbridge import EventBridgeApi
 from services.scheduler.commands import CreateGroup, PutSchedule
 from services.scheduler.schedule import Schedule
-from services.scheduler.state import Group, decode_record
+from services.scheduler.state import Group
 from tests.unit.cluster.aws.fixed_user import FixedUser
 from tests.unit.cluster.pipeline.standalone import new_pipeline
 from tests.unit.services.scheduler.test_store import new_store
@@ -21,8 +22,8 @@ SCHEDULE = {"ScheduleExpression": "rate(1 day)", "FlexibleTimeWindow": {"Mode": 
 
 
 class Client:
-    def __init__(self, *, is_upgraded=True):
-        self.store = new_store(is_upgraded=is_upgraded)
+    def __init__(self):
+        self.store = new_store()
         self.store.now_ms = self.now_ms
         self._api = EventBridgeApi(
             new_pipeline(), FixedUser(), SimpleNamespace(bytes=random.Random(1).randbytes), self.store
@@ -44,18 +45,41 @@ class Client:
         return {(await self.call(region, "GET", path))["Arn"].split(":")[3] for path in paths}
 
 
-@pytest.mark.parametrize(("is_upgraded", "region"), [(True, "eu-west-1"), (False, "us-west-2")])
-async def test_the_region_is_stored_once_all_members_are_upgraded(is_upgraded, region):
-    client = Client(is_upgraded=is_upgraded)
+async def test_the_region_is_stored():
+    region = "eu-west-1"
+    client = Client()
     arn = f"arn:aws:scheduler:{region}:000000000000:schedule/g/a"
     await client.call("eu-west-1", "POST", "/schedule-groups/g")
     for _ in range(2):
         created = await client.call("eu-west-1", "POST", "/schedules/a", **SCHEDULE, Target=TARGET, ClientToken="t")
         assert ":eu-west-1:" in created["ScheduleArn"]
-    assert await client.call("us-west-2", "PUT", "/schedules/a", **SCHEDULE, Target=TARGET) == {"ScheduleArn": arn}
+    assert await client.call(region, "PUT", "/schedules/a", **SCHEDULE, Target=TARGET) == {"ScheduleArn": arn}
     assert (await client.store.get("g/a"))[0].body == arn
     await client.store.put(Schedule("g/a", "every 1h", QueueTarget("q")))
-    assert await client.regions("us-west-2") == {region}
+    assert await client.regions(region) == {region}
+
+
+@pytest.mark.parametrize("group", ["default", "g"])
+async def test_regions_have_their_own_schedules_and_groups(group):
+    client = Client()
+    regions = ("us-east-1", "eu-west-1")
+    path = f"/schedules/a?groupName={group}"
+    for region in regions:
+        assert "ScheduleGroupArn" in await client.call(region, "POST", "/schedule-groups/g", ClientToken="t")
+        fields = SCHEDULE | {"GroupName": group, "Target": TARGET, "ClientToken": "t"}
+        await client.call(region, "POST", "/schedules/a", **fields)
+        await client.call(region, "PUT", "/schedules/a", **fields, Description=region)
+    for region in regions:
+        assert (await client.call(region, "GET", path))["Description"] == region
+        for query in ("", f"?ScheduleGroup={group}&NamePrefix=a"):
+            (listed,) = (await client.call(region, "GET", f"/schedules{query}"))["Schedules"]
+            assert listed["Arn"] == f"arn:aws:scheduler:{region}:000000000000:schedule/{group}/a"
+        groups = (await client.call(region, "GET", "/schedule-groups"))["ScheduleGroups"]
+        assert [(each["Name"], each["Arn"].split(":")[3]) for each in groups] == [("default", region), ("g", region)]
+    await client.call("us-east-1", "DELETE", path)
+    await client.call("us-east-1", "DELETE", "/schedule-groups/g")
+    assert "exists in eu-west-1" in (await client.call("us-east-1", "DELETE", path))["Message"]
+    assert (await client.call("eu-west-1", "GET", path))["Description"] == "eu-west-1"
 
 
 async def test_records_of_release_0_4_report_the_region_of_each_request():
@@ -82,4 +106,4 @@ async def test_the_universal_target_for_sqs_names_a_queue():
     assert "unknown field `DelaySeconds`" in (await create(message | {"DelaySeconds": 1}))["Message"]
     await create(message)
     schedule, _ = await client.store.get("g/a")
-    assert (schedule.target, schedule.body) == (QueueTarget("q.fifo", "b"), "a")
+    assert (schedule.target, schedule.body) == (QueueTarget("us-east-1:q.fifo", "b"), "a")

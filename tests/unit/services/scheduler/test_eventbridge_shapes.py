@@ -1,6 +1,7 @@
-"""The message attributes of an EventBridge schedule's dead letters."""
+"""The expressions of EventBridge schedules, and the message attributes of their dead letters."""
 
 import msgspec
+import pytest
 
 from services.scheduler.api.eventbridge_shapes import ScheduleInput, dead_letter_attributes, parse_schedule
 from services.scheduler.schedule import Run
@@ -19,3 +20,11 @@ def test_a_dead_letter_names_its_schedule_and_its_error():
         "SCHEDULE_ARN": "arn:aws:scheduler:eu-west-1:000000000000:schedule/default/job",
         "TARGET_ARN": target["Arn"],
     }
+
+
+@pytest.mark.parametrize("time", ["T09:00:00Z", "T09:00:00.000", "T09:00:00+02:00", " 09:00:00", ""])
+def test_a_time_that_aws_rejects_is_rejected(time):
+    target = {"Arn": "arn:aws:sqs:eu-west-1:000000000000:jobs", "RoleArn": "role"}
+    fields = {"ScheduleExpression": f"at(2040-01-01{time})", "FlexibleTimeWindow": {"Mode": "OFF"}, "Target": target}
+    with pytest.raises(ValueError, match="yyyy-mm-ddThh:mm:ss"):
+        parse_schedule("job", msgspec.convert(fields, ScheduleInput), "eu-west-1")

@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.json_format import ParseDict
 from prometheus_client import CollectorRegistry
 
-from cluster.delivery import QueueTarget, SnsTarget
+from cluster.delivery import SnsTarget
 from cluster.pb.orrery.scheduler.v1 import scheduler_pb2 as pb
 from runtime.tasks import TaskScope
 from services.scheduler.api.admin import SchedulerApi
@@ -36,8 +36,8 @@ async def create(client, target):
 @pytest.mark.parametrize(
     ("target", "stored", "body"),
     [
-        ({"Arn": ARN}, SnsTarget("news"), "{}"),
-        (publish(Subject="s", MessageGroupId="g"), SnsTarget("news", "s", "g"), "a"),
+        ({"Arn": ARN}, SnsTarget("us-east-1:news"), "{}"),
+        (publish(Subject="s", MessageGroupId="g"), SnsTarget("us-east-1:news", "s", "g"), "a"),
     ],
 )
 async def test_eventbridge_targets_name_a_topic(target, stored, body):
@@ -61,13 +61,6 @@ async def test_eventbridge_targets_name_a_topic(target, stored, body):
 )
 async def test_invalid_targets_are_rejected(target, error):
     assert error in (await create(Client(), target))["Message"]
-
-
-async def test_sns_targets_need_upgraded_members():
-    client = Client(is_upgraded=False)
-    assert "upgraded" in (await create(client, {"Arn": ARN}))["Message"]
-    with pytest.raises(ValueError, match="upgraded"):
-        await client.store.put(Schedule("a", "every 1h", QueueTarget("q"), "a", dead_letter=SnsTarget("news")))
 
 
 async def test_the_command_creates_a_target_that_the_grpc_api_returns():

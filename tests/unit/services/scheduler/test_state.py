@@ -5,11 +5,12 @@ from msgspec.structs import replace
 
 from cluster.delivery import HttpTarget, QueueTarget
 from cluster.replica import CommandRefused
+from cluster.replica.record_format import decode_record
 from cluster.replica.record_machine import in_memory_state_machine
 from services.scheduler.commands import DeleteSchedule, DueRun, PutSchedule, RecordAttempts, StartRuns
 from services.scheduler.pool import SHARED_WORKERS_MAX, TARGET_WORKERS_MAX, WORKERS_MAX, WorkerSlots
 from services.scheduler.schedule import Progress, Run, Schedule
-from services.scheduler.state import HISTORY_RUNS, PENDING_RUNS_MAX, Cursor, SchedulerState, decode_record
+from services.scheduler.state import HISTORY_RUNS, PENDING_RUNS_MAX, Cursor, SchedulerState
 from services.scheduler.timing import NEVER
 
 JOB = Schedule("job", "every 1s", QueueTarget("jobs"))

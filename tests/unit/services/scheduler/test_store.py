@@ -4,22 +4,20 @@ import random
 
 import pytest
 
+from cluster.aws.regions import Regions
 from cluster.delivery import QueueTarget
 from cluster.replica import CommandRefused, LocalReplica
 from cluster.replica.record_machine import in_memory_state_machine
 from cluster.replica.state import StateReplica
-from services.scheduler.commands import DELETE_BATCH_MAX, CreateGroup, DeleteGroup, PutSchedule
+from services.scheduler.commands import DELETE_BATCH_MAX, CreateGroup, PutSchedule
 from services.scheduler.schedule import Schedule
 from services.scheduler.state import Group, SchedulerState
 from services.scheduler.store import ScheduleStore
 
 
-def new_store(*, is_upgraded):
-    async def is_supported(_feature):
-        return is_upgraded
-
+def new_store():
     machine = in_memory_state_machine(SchedulerState)
-    return ScheduleStore(StateReplica(LocalReplica(machine), machine), None, random.Random(1), str, is_supported)
+    return ScheduleStore(StateReplica(LocalReplica(machine), machine), None, random.Random(1), str, Regions())
 
 
 async def create_group(store, created_ms, schedules):
@@ -29,7 +27,7 @@ async def create_group(store, created_ms, schedules):
 
 
 async def test_deletion_does_not_continue_in_a_recreated_group(monkeypatch):
-    store = new_store(is_upgraded=True)
+    store = new_store()
     await create_group(store, 1, DELETE_BATCH_MAX + 1)
 
     async def propose_then_recreate(command):
@@ -43,13 +41,3 @@ async def test_deletion_does_not_continue_in_a_recreated_group(monkeypatch):
     with pytest.raises(CommandRefused, match="NotFound"):
         await store.delete_group("g")
     assert list(store.shard.state.cursors) == ["g/0"]
-
-
-async def test_deletion_has_no_condition_while_an_older_member_would_ignore_it(monkeypatch):
-    store = new_store(is_upgraded=False)
-    commands = []
-    await create_group(store, 1, DELETE_BATCH_MAX + 1)
-    propose = store.replicas.propose
-    monkeypatch.setattr(store.replicas, "propose", lambda command: commands.append(command) or propose(command))
-    await store.delete_group("g")
-    assert (commands, store.shard.state.cursors) == ([DeleteGroup("g")] * 2, {})

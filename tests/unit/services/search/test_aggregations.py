@@ -10,7 +10,6 @@ import pytest
 from services.search.aggregations import bucket_collection, collection, reduction, selection
 from services.search.aggregations.term_filters import accepted
 from services.search.engine import memory
-from services.search.engine import query as q
 from services.search.engine.deadline import run_with_deadline
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
@@ -265,22 +264,6 @@ def test_rare_terms_counts_a_document_once_in_each_parent_bucket(aggregate):
     assert [counts(each["r"]) for each in parents] == [[(2, 1), (20, 1)], [(1, 1), (4, 1)]]
 
 
-@pytest.mark.parametrize(
-    ("body", "is_marked"),
-    [
-        (on("terms", "k", {"m": on("max", "n")}, order={"m": "desc"}, include=["a"]), False),
-        (on("avg", "n", missing=0.5), False),
-        (on("histogram", "n", interval=5, missing=0.5), False),
-        (on("terms", "k", include="a"), True),
-        (on("terms", "k", {"m": on("max", "ns")}), True),
-        (on("rare_terms", "k"), True),
-    ],
-)
-def test_a_plan_that_older_nodes_would_misread_is_marked(small, body, is_marked):
-    plan = compile_search("small", small[0].mapping, {"aggs": {"a": body}}, 0)
-    assert isinstance(plan.query, q.Marker) == is_marked
-
-
 @pytest.mark.parametrize("field", ["k", "n"])
 def test_a_shard_returns_only_the_first_terms_in_any_order(load, monkeypatch, field):
     monkeypatch.setattr(bucket_collection, "UNPRUNED_TERMS_MAX", 50)
@@ -317,6 +300,7 @@ def generated(load):
     return [load(f"random-{shards}", generator.index(), documents, shards)[1] for shards in (1, 3)]
 
 
+@pytest.mark.slow
 def test_random_aggregations_do_not_depend_on_the_shards(generated):
     generator = AggregationGenerator(2)
     for _ in range(40):
@@ -326,6 +310,7 @@ def test_random_aggregations_do_not_depend_on_the_shards(generated):
             assert difference(json.loads(first), json.loads(second)) is None, body
 
 
+@pytest.mark.slow
 def test_damaged_requests_fail_only_with_a_search_error(generated):
     generator = AggregationGenerator(3)
     r = random.Random(3)

@@ -105,7 +105,7 @@ def test_index_of_the_first_format_keeps_its_terms():
     assert terms({"analyzer": "english"}, "generously", FIRST_FORMAT) == "generous@0"
     assert terms(chain(tokenizer="path_hierarchy"), "/a/b", FIRST_FORMAT) == "/a@0|/a/b@0"
     assert FORMAT_SETTING not in merge_settings(FIRST_FORMAT, {"refresh_interval": "2s"})
-    assert merge_settings({}, {})[FORMAT_SETTING] == FORMAT
+    assert merge_settings({}, {})[FORMAT_SETTING] == str(FORMAT)
 
 
 @pytest.mark.parametrize(

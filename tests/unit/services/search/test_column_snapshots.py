@@ -129,6 +129,7 @@ async def run_history(indexes, seed, commits, keys):
     return rebuilds
 
 
+@pytest.mark.slow
 async def test_snapshots_equal_a_model_during_writes_and_merges(indexes, monkeypatch):
     monkeypatch.setattr(array_cache, "CACHE_BYTES_MAX", 100_000)
     monkeypatch.setattr(array_cache, "ENTRY_BYTES", 1)
@@ -173,7 +174,7 @@ async def test_a_damaged_deletions_file_is_not_used(indexes, tmp_path):
     ]
 
 
-async def test_suspension_frees_the_arrays_without_a_garbage_collection(indexes):
+async def test_suspension_frees_the_snapshots_arrays_without_a_garbage_collection(indexes):
     r = random.Random(1)
     index = await LocalIndex(indexes, "a", DEFINITION).load([random_source(r) for _ in range(20)])
     shard = index.shards[0]
@@ -183,7 +184,7 @@ async def test_suspension_frees_the_arrays_without_a_garbage_collection(indexes)
     try:
         body = {"query": scored, "sort": ["count"], "aggs": levels}
         assert (await index.search(body))["hits"]["hits"]
-        references = [weakref.ref(each.cache) for each in shard.snapshot._segments]
+        references = [weakref.ref(shard.snapshot._reader._cache)]
         shard.suspend()
         async with asyncio.timeout(10):
             while any(each() for each in references):  # The search thread drops its function after it has returned.

@@ -90,7 +90,7 @@ def test_strings_that_the_index_converts_do_not_make_a_field_text(tmp_path):
     assert reconcile(opened(tmp_path, "\n".join(map(json.dumps, lines))), [{}]) == {"b": {"type": "double"}}
 
 
-async def test_a_converted_column_matches_the_text_of_its_cells(tmp_path, request):
+async def test_a_converted_date_column_matches_the_text_of_its_cells(tmp_path, request):
     indexes = TantivyIndexes(lambda directory: str(tmp_path / directory))
     request.addfinalizer(indexes.close)
     names = ["stock", "day", "time", "slashed", "count"]
@@ -100,8 +100,8 @@ async def test_a_converted_column_matches_the_text_of_its_cells(tmp_path, reques
     mappings = {"properties": reconcile(file, [{}])}
     sources = [json.loads(each.source) for each in file.documents()]
     index = await LocalIndex(indexes, "columns", {"mappings": mappings}).load(sources)
-    for name, cell in [*zip(names, cells, strict=True), ("stock", "true")]:
-        page = await index.search({"query": {"term": {f"{name}.keyword": cell}}})
+    for name, cell in zip(names[1:4], cells[1:4], strict=True):
+        page = await index.search({"query": {"term": {name: cell}}})
         assert [hit["_id"] for hit in page["hits"]["hits"]] == ["0"], name
     query = {"query_string": {"query": 'stock:false AND slashed:["2024/02/01" TO *] AND day:>2024-01-31'}}
     assert [hit["_id"] for hit in (await index.search({"query": query}))["hits"]["hits"]] == ["1"]

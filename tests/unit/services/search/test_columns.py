@@ -128,6 +128,7 @@ def with_nodes(snapshot, ranked):
     return [(*each.values, node) for each, node in zip(ranked, nodes, strict=True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("counts", [(0, 1, 1), (0, 1, 2)], ids=["single values", "arrays"])
 async def test_sorts_equal_those_of_python(load, monkeypatch, counts):
     monkeypatch.setattr(field_ranking, "PROBES_MIN", 1)

@@ -81,6 +81,7 @@ async def test_a_commit_that_a_crash_interrupted_can_be_repeated(indexes, tmp_pa
     assert await delete_in_copy("crashed") == expected
 
 
+@pytest.mark.slow
 async def test_a_merge_that_a_crash_interrupted_keeps_the_next_deletion(indexes, tmp_path):
     index = await indexes.open("merging")
     path = tmp_path / "merging"

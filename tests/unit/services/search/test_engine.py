@@ -94,6 +94,7 @@ async def test_malformed_requests_are_rejected_with_a_search_error(indexes):
     assert accepted > 50
 
 
+@pytest.mark.slow
 def test_malformed_mappings_and_documents_are_rejected_with_a_search_error():
     generator = Generator(4)
     accepted = 0
@@ -242,6 +243,7 @@ def test_a_text_with_too_many_tokens_is_rejected(monkeypatch):
         validate_document(mapping, encode({"body": "word " * 10_000}))
 
 
+@pytest.mark.slow
 async def test_an_index_with_the_most_fields_does_not_write_a_segment_for_each_document(indexes, tmp_path, monkeypatch):
     monkeypatch.setattr("services.search.engine.real.index.SPARE_SLOTS_MAX", 10_000)  # As in release 0.4.
     index = await indexes.open("x")

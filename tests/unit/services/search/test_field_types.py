@@ -222,6 +222,7 @@ def test_common_timestamps_are_parsed_like_others(text):
     assert parse_date(text, DEFAULT_FORMAT) == parse_date(text, "strict_date_optional_time")
 
 
+@pytest.mark.slow
 def test_random_values_are_indexed_or_rejected():
     rng = random.Random(1)
     scalars = [None, True, 0, -1, 1.5, 1e300, 10**400, "", "a", "1,2", "nan", "2024-01-01||/y", "::1/200", "Point", "²"]

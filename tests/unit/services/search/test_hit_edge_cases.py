@@ -7,7 +7,6 @@ import pytest
 
 from services.search.catalog.definitions import build_index
 from services.search.coordinator.cursors import TimedSnapshot
-from services.search.engine import query as q
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.execution.search import ShardSearch
@@ -124,29 +123,6 @@ async def test_unusual_completion_prefixes(index):
     assert (await index.search({"suggest": {"s": suggester}}))["suggest"]["s"][0]["options"] == []
     with pytest.raises(SearchError):
         await index.search({"suggest": {"s": {"regex": "a)(b", "completion": {"field": "c"}}}})
-
-
-async def test_options_that_an_earlier_release_would_ignore_have_the_marker(index):
-    nested = {"path": "n", "query": {"match_all": {}}}
-    pages = [
-        {"docvalue_fields": ["_id"]},
-        {"docvalue_fields": [{"field": "u", "format": "0"}]},
-        {"stored_fields": "_none_"},
-        {"explain": True},
-        {"sort": [{"u": {"mode": "median"}}]},
-        {"sort": [{"u": {"numeric_type": "double"}}]},
-        {"sort": [{"n.shown": {"nested": {"path": "n"}}}]},
-        {"highlight": {"order": "score", "fields": {"t": {}}}},
-    ]
-    for body in (
-        *pages,
-        *({"aggs": {"a": {"top_hits": page}}} for page in pages),
-        {"query": {"match_all": {"_name": "a"}}},
-        {"post_filter": {"nested": nested | {"inner_hits": {}}}},
-        {"rescore": {"query": {"rescore_query": {"match_all": {}}}}},
-        {"suggest": {"s": {"text": "a", "term": {"field": "t"}}}},
-    ):
-        assert isinstance(compile_search("a", index.mapping, body, 0).query, q.Marker), body
 
 
 async def test_nested_documents_are_never_hits(index):

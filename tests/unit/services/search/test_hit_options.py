@@ -2,11 +2,9 @@
 
 import pytest
 
-from services.search.engine import query as q
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.mapping.number_format import format_number
-from services.search.query.request import compile_search
 from tests.unit.services.search.local_index import LocalIndex
 
 PROPERTIES = {
@@ -110,7 +108,7 @@ async def test_min_score_and_rescore(index):
     assert (hit["_id"], hit["_score"], hit["_explanation"]["value"]) == ("3", 6, 6)
 
 
-async def test_unsupported_and_new_options(index):
+async def test_unsupported_options(index):
     for body, reason in (
         ({"script_fields": {"a": {"script": "1"}}}, "Painless"),
         ({"sort": {"_script": {}}}, "Painless"),
@@ -119,5 +117,3 @@ async def test_unsupported_and_new_options(index):
     ):
         with pytest.raises(SearchError, match=reason):
             await index.search(body)
-    for body, is_new in (({"sort": ["v"], "explain": False}, False), ({"collapse": {"field": "g"}}, True)):
-        assert isinstance(compile_search("a", index.mapping, body, 0).query, q.Marker) == is_new

@@ -20,6 +20,7 @@ def words(count):
 EXPONENTIAL = q.Sequence([q.Choice([words(2), words(3)])] * 40, is_ordered=True, gaps_max=-1)
 
 
+@pytest.mark.slow
 def test_the_intervals_of_a_text_have_a_memory_limit(monkeypatch):
     monkeypatch.setattr(memory, "QUERY_BYTES_MAX", 2 << 20)
     assert len(IntervalFinder(POSITIONS, minimizes=True).find(words(2))) == 99

@@ -58,6 +58,7 @@ CASES = [
     (parsed("route:* OR count:*"), "5"),
     (parsed("column:* OR hidden:* OR note:*"), "6"),
     (parsed("zed"), "6"),
+    (parsed("hidden:z*"), ""),
     ({"bool": {"must_not": FOX, "minimum_should_match": 1}}, "0123467"),
     ({"bool": {"must_not": FOX, "adjust_pure_negative": False}}, ""),
     ({"multi_match": {"query": "x", "fields": ["unmapped"], "zero_terms_query": "all"}}, ""),
@@ -69,7 +70,6 @@ CASES = [
 DIFFERENCES = [
     (parsed("_id:1*"), "1"),
     (parsed("_exists_:ti*"), "25"),
-    (parsed("hidden:z*"), "7"),
     (parsed("*", fields=["*", "price"]), ALL),
 ]
 """OpenSearch matches fewer documents or none, so a deletion by the negation would remove more."""

@@ -11,6 +11,7 @@ import pytest
 
 from services.search.engine.interface import Entry, RebuildRequired
 from services.search.engine.query import Term
+from services.search.engine.real.column_reader import ColumnReader
 from services.search.engine.real.index import SEARCH_THREADS, TantivyIndexes
 from services.search.engine.real.merges import has_merge, merge_input_bytes
 from tests.waiting import until
@@ -91,13 +92,37 @@ async def test_an_index_resumes_while_all_search_threads_are_busy(indexes):
     index = await committed(indexes, "x")
     finish = threading.Event()
     index.suspend()
-    searches = asyncio.gather(*(indexes.run(finish.wait) for _ in range(SEARCH_THREADS)))
+    searches = asyncio.gather(*(indexes.run(finish.wait, str(number)) for number in range(SEARCH_THREADS)))
     resuming = asyncio.create_task(index.resume())
     try:
         await until(resuming.done)
     finally:
         finish.set()
         await asyncio.gather(searches, resuming)
+
+
+async def test_the_searches_of_one_index_leave_a_thread_even_if_they_are_cancelled(indexes):
+    finish = threading.Event()
+    abandoned = [asyncio.create_task(indexes.run(finish.wait, "large")) for _ in range(SEARCH_THREADS)]
+    await asyncio.sleep(0)
+    for task in abandoned:
+        task.cancel()
+    queued = asyncio.gather(*(indexes.run(finish.wait, "large") for _ in range(12)))
+    other = asyncio.create_task(indexes.run(int, "small"))
+    try:
+        await until(other.done)
+    finally:
+        finish.set()
+        await queued
+
+
+async def test_a_suspended_index_keeps_its_columns(indexes, monkeypatch):
+    index = await committed(indexes, "x")
+    assert index.snapshot.column("t:text").terms == ["red"]
+    index.suspend()
+    await index.resume()
+    monkeypatch.delattr(ColumnReader, "_invert_segments")
+    assert index.snapshot.column("t:text").terms == ["red"]
 
 
 @pytest.mark.parametrize("pattern", ["meta.json", "*.term"])

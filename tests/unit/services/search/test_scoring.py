@@ -181,6 +181,7 @@ async def test_distances_between_long_vectors_are_exact(indexes):
     assert found == pytest.approx({2: 1, 1: 1 / 26})
 
 
+@pytest.mark.slow
 async def test_damaged_queries_raise_only_search_errors(index):
     r = random.Random(1)
     junk = [None, True, -1, 0, 1e300, 2**70, "", "x", "NaN", "9999999999999d", [], [[1]], {}, "tag"]

@@ -57,6 +57,7 @@ def test_a_long_run_is_split_between_words():
     assert [*map(len, words("é" * (search_words.WINDOW_CHARACTERS + 1)))] == [search_words.WINDOW_CHARACTERS, 1]
 
 
+@pytest.mark.slow
 def test_values_that_skip_conversion_are_indexed_as_converted_values(monkeypatch):
     definitions = [{"type": name} for name in ("text", "keyword", "byte", "long", "float", "date", "boolean", "ip")]
     definitions += [{"type": "keyword", "ignore_above": 2}, {"type": "keyword", "normalizer": "lowercase"}]

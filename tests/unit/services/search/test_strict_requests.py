@@ -54,7 +54,6 @@ def plan(query, *, is_strict):
     [
         {"match": {"t": {"query": "a", "fuzziness": 1, "fuzzy_rewrite": "top_terms_1"}}},
         {"prefix": {"t": {"value": "a", "rewrite": "top_terms_1"}}},
-        {"match": {"t": {"query": "a b", "slop": 1}}},
         {"match": {"t": {"query": "a b", "operator": None}}},
         {"range": {"n": {"gte": 5, "gt": None}}},
         {"range": {"n": {"lte": 2, "to": 100}}},
@@ -202,3 +201,8 @@ def test_exists_is_rejected_for_a_stored_field_whose_path_is_too_long_for_a_mark
     mapping = Mapping({}, {"properties": {name: {"type": "text"}}})
     with pytest.raises(SearchError, match="65000 bytes"):
         compile_search("a", mapping, {"query": {"bool": {"must_not": {"exists": {"field": name}}}}}, 0)
+
+
+def test_a_search_rejects_slop_outside_a_phrase():
+    with pytest.raises(SearchError, match=r"\[match\] query does not support \[slop\]"):
+        plan({"match": {"t": {"query": "a b", "slop": 1}}}, is_strict=False)

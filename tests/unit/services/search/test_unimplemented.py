@@ -2,12 +2,9 @@
 
 import pytest
 
-from services.search.catalog.compatibility import require_implemented_parts
-from services.search.catalog.model import Catalog, Index
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping
-from services.search.mapping.settings import merge_settings
 from tests.unit.services.search.local_index import LocalIndex
 
 ANALYSIS = {
@@ -95,20 +92,3 @@ async def test_the_boolean_similarity_scores_each_match_equally(load):
 def test_a_name_that_opensearch_lacks_is_rejected(field):
     with pytest.raises(SearchError, match="is not supported"):
         Mapping({}, {"properties": {"v": field}})
-
-
-@pytest.mark.parametrize(
-    ("settings", "field"),
-    [
-        ({"analysis": ANALYSIS}, {"type": "text"}),
-        ({}, {"type": "geo_shape"}),
-        ({}, {"type": "text", "similarity": "boolean"}),
-        ({}, {"type": "text", "search_analyzer": "czech"}),
-    ],
-)
-def test_the_parts_require_that_all_nodes_are_upgraded(settings, field):
-    plain = Index("plain", 1, 0, merge_settings({}, {}), {"properties": {"v": {"type": "geo_point"}}})
-    require_implemented_parts(Catalog(0, {}), {"plain": plain, "deleted": None})
-    index = Index("a", 2, 0, merge_settings({}, settings), {"properties": {"v": field}})
-    with pytest.raises(SearchError, match="all search nodes are upgraded"):
-        require_implemented_parts(Catalog(0, {}), {"a": index})

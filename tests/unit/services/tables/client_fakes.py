@@ -212,7 +212,7 @@ class FakeTopic:
         earliest = {partition: self.earliest.get(partition, 0) for partition in self.partitions}
         return TopicState(self.id, earliest, {number: len(each) for number, each in self.partitions.items()})
 
-    def read(self, topic, state, offsets):
+    def read(self, topic, state, offsets, *, is_patient=False):
         self.during_read()
         for partition, start in list(offsets.items()):
             if records := self.partitions[partition][start:]:

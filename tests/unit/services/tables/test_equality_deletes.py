@@ -49,6 +49,7 @@ def write_nested_keys(catalog, monkeypatch):
     return table
 
 
+@pytest.mark.slow
 def test_a_scan_computes_each_key_once_per_set_of_key_columns(catalog, monkeypatch):
     live = write_upserts(table := catalog.create_table("db.t"), monkeypatch, 10)
     keys = Counter()

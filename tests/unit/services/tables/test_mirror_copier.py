@@ -2,6 +2,7 @@
 
 import random
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 from pyiceberg.exceptions import CommitFailedException, CommitStateUnknownException
@@ -10,7 +11,7 @@ from services.tables.errors import CatalogError
 from services.tables.mirror import worker
 from services.tables.mirror.commit_checks import END_OFFSETS, OFFSETS_PROPERTY, START_OFFSETS, parse_offsets
 from services.tables.mirror.copier import TRUNCATION_S_MIN, Copier
-from services.tables.mirror.definition import Mirror, MirrorFailed
+from services.tables.mirror.definition import DECLARED_UNITS_DECODING, EXTENDED_DECODING, Mirror, MirrorFailed
 from services.tables.mirror.protocol import Assignment
 from services.tables.mirror.topics import TopicNotFoundError
 from services.tables.query.engine import run_query
@@ -210,6 +211,30 @@ def test_a_topic_that_stays_behind_the_table_stops_the_mirror(catalog, topic):
     clock.elapsed_s += TRUNCATION_S_MIN
     with pytest.raises(MirrorFailed, match="ends before"):
         copier.poll_topic()
+
+
+@pytest.mark.parametrize("changed", [{"data": b'{"id": 7}'}, {"time_ms": 1_800_000_000_000}])
+def test_a_restored_topic_that_has_outgrown_the_table_stops_the_mirror(catalog, topic, changed):
+    copy(catalog, topic)
+    topic.produce(2, partition=1)
+    copy(catalog, topic)
+    topic.partitions[0][1] = replace(topic.partitions[0][1], **changed)
+    topic.produce(3)
+    with pytest.raises(MirrorFailed, match="offset 1 of partition 0 has changed"):
+        copy(catalog, topic)
+    assert read_ids(catalog.load_table(MIRROR.table)) == [0, 1, 2]
+
+
+@pytest.mark.parametrize(("first", "is_inferred"), [(EXTENDED_DECODING, True), (DECLARED_UNITS_DECODING, False)])
+def test_only_a_table_of_an_earlier_release_infers_the_unit_of_a_time(catalog, first, is_inferred):
+    topic = FakeTopic()
+    columns = (("guessed=id", "timestamptz"),)
+    copy(catalog, topic, Mirror(MIRROR.table, "orders", columns, decoding=first))
+    topic.produce(1_700_000_000)
+    table = copy(catalog, topic, Mirror(MIRROR.table, "orders", columns, decoding=DECLARED_UNITS_DECODING)).table
+    [row] = table.scan().to_arrow().to_pylist()
+    assert (row["guessed"] is not None) == is_inferred
+    assert is_inferred or "declare it, as in timestamptz/ms" in row["_error"]
 
 
 def test_columns_can_be_added_but_not_changed(catalog, topic):

@@ -215,16 +215,12 @@ async def test_the_reason_for_a_rejection_needs_the_read_grant():
         await api.start_mirror(definition("name:string"), caller_of(rest))
 
 
-async def test_the_extended_decoding_waits_for_all_members():
+async def test_declared_units_wait_for_all_members():
     async def is_supported(feature):
         return False
 
-    rest, api, running = await start_mirror_of_table(is_supported)
-    assert running["db.t"][0].decoding == STRICT_DECODING
-    for column in ("_id:string", "a.b:int", "x:timestamp"):
-        with pytest.raises(CatalogError, match="have been upgraded"):
-            await api.start_mirror(definition(f"id:long,{column}"), Caller())
-    assert (await rest.catalog.read()).mirrors == running
+    _, _, running = await start_mirror_of_table(is_supported)
+    assert running["db.t"][0].decoding == EXTENDED_DECODING
 
 
 def test_only_an_unpartitioned_equality_delete_reaches_a_backfill(catalog, topic, monkeypatch):

@@ -122,6 +122,7 @@ def test_the_command_handles_dotted_names_non_finite_numbers_and_a_closed_pipe(c
         run("query")
 
 
+@pytest.mark.slow
 def test_time_travel_uses_the_schema_of_the_snapshot(catalog):
     append(table := catalog.create_table("db.t"), 1, time_ms=1_900_000_000_000)
     first = table.current_snapshot().snapshot_id

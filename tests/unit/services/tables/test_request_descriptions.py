@@ -71,7 +71,6 @@ async def test_a_request_is_described_and_counted(request_line, body, summary, i
     assert recorder.requests[0].operation.is_write == is_write
     sample = rest.metrics.get_sample_value
     assert sample("orrery_tables_requests_total", {"operation": label, "status": str(status)}) == 1
-    assert sample("orrery_tables_request_seconds_bucket", {"operation": label, "le": "0.001"}) == 1
 
 
 @pytest.mark.parametrize(

@@ -50,6 +50,7 @@ class LyingLsm(LsmMachine):
         self.disk.lie_about_sync = True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", [LyingBTree, LyingLsm])
 def test_suite_detects_disk_that_ignores_syncs(machine: type[DurableEngineMachine]) -> None:
     assert suite_fails(machine)

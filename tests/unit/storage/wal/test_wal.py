@@ -34,6 +34,24 @@ class FrozenClock:
         return 0.0
 
 
+@pytest.fixture(autouse=True)
+async def stop_abandoned_logs(monkeypatch):
+    """Cancels the timers of crashed logs. One that fires during the loop's shutdown would leave a pending task."""
+    logs = []
+    initialize = Wal.__init__
+
+    def record(self, *arguments, **options):
+        initialize(self, *arguments, **options)
+        logs.append(self)
+
+    monkeypatch.setattr(Wal, "__init__", record)
+    yield
+    for log in logs:
+        log._clear_timer()
+        if log._sync_timer is not None:
+            log._sync_timer.cancel()
+
+
 async def open_wal(
     disk: Disk, *, sync_enabled: bool = True, segment_bytes_max: int = 4096
 ) -> tuple[Wal, dict[int, bytes]]:
@@ -495,6 +513,7 @@ async def test_closed_segment_ends_with_its_last_frame(is_disk_full) -> None:
     await wal.close()
 
 
+@pytest.mark.slow
 async def test_power_loss_after_a_partial_write_is_not_corruption() -> None:
     for seed in range(500):
         disk = SimDisk(random.Random(seed))

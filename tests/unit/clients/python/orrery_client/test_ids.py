@@ -33,6 +33,7 @@ def test_threads_get_distinct_increasing_ids(generate: Callable[[], Any]) -> Non
     assert len({value for batch in batches for value in batch}) == 20_000
 
 
+@pytest.mark.slow
 def test_a_forked_child_does_not_repeat_its_parents_ids() -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(orrery_client.__file__).parents[1])}
     output = subprocess.check_output([sys.executable, "-c", FORKED_PROGRAM], env=environment)

@@ -20,6 +20,8 @@ from cluster.pb.etcd.etcdserverpb.rpc_pb2 import (
 )
 from cluster.pb.etcd.mvccpb.kv_pb2 import Event
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
+from services.kv.api.kv import KvServicer
+from services.kv.api.watch import WatchServicer
 from tests.local_kv import LocalNode
 from tests.waiting import until
 
@@ -79,6 +81,7 @@ async def test_connection_failure_is_definite(stack: AsyncExitStack) -> None:
     assert not kv.is_reachable
 
 
+@pytest.mark.slow
 async def test_timeout_is_indefinite_and_retry_is_flagged(stack: AsyncExitStack) -> None:
     one = await start_node(stack)
     kv = client(one.address, within_s=0.4)
@@ -253,7 +256,7 @@ async def test_idle_watch_receives_progress_notifications(
     start there.
     """
     monkeypatch.setattr(watches, "PROGRESS_S", 0.02)
-    monkeypatch.setattr(watches, "RESPONSE_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(watches, "PROBE_TIMEOUT_S", 0.5)
     one = await start_node(stack)
     kv = client(one.address)
     running = asyncio.create_task(kv.run())
@@ -338,3 +341,50 @@ async def test_pending_renewals_are_limited(stack: AsyncExitStack, monkeypatch: 
     with pytest.raises(KvUnavailable):
         await first
     await kv.close()
+
+
+async def test_watch_waits_for_a_member_that_builds_a_revision_slowly(
+    stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    serialize = WatchServicer._serialize_with_events
+    builds = list[object]()
+    probes = list[object]()
+
+    async def serialize_slowly(self, due):
+        if len(due.events):
+            builds.append(due)
+            await until(lambda: len(probes) >= 5)
+        elif builds and due.response.created:
+            probes.append(due)
+        return await serialize(self, due)
+
+    monkeypatch.setattr(WatchServicer, "_serialize_with_events", serialize_slowly)
+    monkeypatch.setattr(watches, "PROGRESS_S", 0.02)
+    monkeypatch.setattr(watches, "PROBE_TIMEOUT_S", 10.0)
+    one = await start_node(stack)
+    kv = client(one.address)
+    running = asyncio.create_task(kv.run())
+    written = await one.kv.Put(PutRequest(key=b"a/1"))
+    listener = Listener()
+    kv.watch(b"a/", prefix_end(b"a/"), written.header.revision, listener)
+    await wait_for_events(listener, 1)
+    assert len(builds) == 1
+    running.cancel()
+    await asyncio.gather(running, return_exceptions=True)
+    await kv.close()
+
+
+async def test_a_request_that_is_slow_on_every_member_gets_more_time(stack: AsyncExitStack, monkeypatch) -> None:
+    monkeypatch.setattr("cluster.clients.kv.client.ATTEMPT_S_MAX", 0.05)
+    serve = KvServicer.txn
+
+    async def serve_slowly(self, request):
+        await asyncio.sleep(0.12)
+        return await serve(self, request)
+
+    monkeypatch.setattr(KvServicer, "txn", serve_slowly)
+    one = await start_node(stack)
+    kv = client(one.address, within_s=30)
+    stack.push_async_callback(kv.close)
+    await kv.txn(put(b"a"))
+    assert kv.failures > 0

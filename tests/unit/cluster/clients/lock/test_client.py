@@ -297,6 +297,7 @@ async def test_session_migrates_when_endpoint_is_removed(
             assert [place.token for place in await locks.inspect("a")] == [grant.token]
 
 
+@pytest.mark.slow
 async def test_session_expires_locally_without_servers(service: LocalLockService) -> None:
     locks = await service.locks(ttl_s=2)
     grant = await locks.acquire("a")

@@ -12,10 +12,8 @@ import pytest
 from cluster.pipeline import Interceptor
 from cluster.pipeline.config import RequestsSection
 from cluster.pipeline.faults.config import FaultsSection
-from cluster.pipeline.faults.distribution import ClusterFaults
 from cluster.pipeline.faults.http import HttpFaultSupport
 from cluster.pipeline.faults.pages import FaultPages
-from cluster.pipeline.faults.rule import BASE_KINDS, Rule
 from cluster.pipeline.permissions import PUBLIC
 from cluster.pipeline.request_log import RequestLog
 from cluster.pipeline.rest import RestDispatcher
@@ -274,14 +272,6 @@ async def test_a_resource_is_rejected_if_no_matching_operation_has_one(nodes, mo
     assert (await nodes[0].call("POST", rule="seats:Book:* error"))["rules"]
 
 
-async def test_a_node_of_a_release_without_rules_has_none_to_remove():
-    async def call(*_):
-        return 404, b"no such path"
-
-    cluster = ClusterFaults({"a": "a:1"}, call)
-    assert await cluster.clear() == await cluster.remove("1") == await cluster.read() == ([], {})
-
-
 async def test_rules_need_root_and_the_setting(nodes):
     a, b = nodes
     assert (await a.call("POST", user=INTERNAL, rule="seats:Book error")).startswith("403")
@@ -347,11 +337,3 @@ async def test_a_cluster_without_a_command_rejects_a_kill(nodes, fault):
     assert response.startswith(f"400 {fault} needs the cluster of `orrery run` or `orrery explore`")
     response = await nodes[0].call("POST", rule=f"seats:Book {fault}", pid=1)
     assert response.startswith("400 Object contains unknown field")
-
-
-async def test_a_node_names_derived_faults_only_in_fields_that_release_0_5_ignores(nodes):
-    injector = nodes[0].faults.injector
-    coverage = injector.coverage(Rule.parse("seats:Book error"))
-    (operation,) = injector.operations()
-    assert BASE_KINDS.keys().isdisjoint([*coverage.kinds, *operation.faults])
-    assert coverage.derived_kinds == operation.derived_kinds == ["silence", "outage"]

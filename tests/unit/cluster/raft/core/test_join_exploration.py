@@ -132,6 +132,7 @@ class JoinExploration:
             self._tick(sorted(vouchers.union(wiped)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", SEEDS)
 def test_loss_of_a_log_that_participated_is_detected(voters: int) -> None:
     for seed in range(SEEDS[voters]):

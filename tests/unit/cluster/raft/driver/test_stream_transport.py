@@ -102,6 +102,7 @@ async def members() -> AsyncIterator[dict[int, Member]]:
             await member.stop()
 
 
+@pytest.mark.slow
 async def test_replicates_and_reconnects_and_sends_snapshots(members: dict[int, Member]) -> None:
     first = members[1]
     await first.replica.propose(b"one", timeout_s=20)

@@ -12,9 +12,10 @@ from hypothesis import strategies as st
 from cluster.raft.core.types import Configuration, MessageKind, RaftMessage, SnapshotMeta
 from cluster.raft.driver import GroupMessage, SnapshotChunk
 from cluster.raft.driver.snapshots import SnapshotStore
-from cluster.raft.driver.transfer import ABANDONED_S, DISK_RESERVE_BYTES, IncomingSnapshots
+from cluster.raft.driver.transfer import ABANDONED_S, IncomingSnapshots
 from runtime.sim import SimDisk, SwarmOptions, World, run
 
+DISK_RESERVE_BYTES = 1 << 20
 META = SnapshotMeta(42, 3, Configuration(voters=frozenset({1, 2})))
 TASKS: list[asyncio.Task[None]] = []
 ANNOUNCEMENT = GroupMessage(9, RaftMessage(MessageKind.SNAPSHOT, 1, 2, 5, snapshot=META))
@@ -34,7 +35,7 @@ async def make_receiver() -> tuple[SimDisk, SnapshotStore, IncomingSnapshots, by
     await store.write(9, META, [b"hello", b"world" * 100])
     content = disk.content(store.path(9, META))
     await store.prepare_directory(9, SnapshotMeta())
-    return disk, store, IncomingSnapshots(store, spawn), content
+    return disk, store, IncomingSnapshots(store, spawn, DISK_RESERVE_BYTES), content
 
 
 def chunk(data: bytes, offset: int, *, total: int = 0, first: bool = False) -> SnapshotChunk:

@@ -133,6 +133,7 @@ def test_retry_after_is_rounded_up_to_seconds() -> None:
     assert LessonFilter(code).on_request(exchange).headers == [("retry-after", "2")]
 
 
+@pytest.mark.rotating
 def test_gateway_rejects_requests_beyond_the_quota(tmp_path: Path) -> None:
     lines = run_recipe("limiter", tmp_path).splitlines()
     first_log, _ = [line for line in lines if line.endswith(" log")]

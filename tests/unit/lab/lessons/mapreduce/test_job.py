@@ -57,6 +57,7 @@ def test_result_of_the_wrong_type() -> None:
     assert result.problem == "return value: `reduce_pairs` returned the item 'to' instead of (word, count)"
 
 
+@pytest.mark.rotating
 def test_job_completes_although_workers_are_killed(tmp_path: Path) -> None:
     (tmp_path / "mapreduce.py").write_text(LESSON.read("solution.py"))
     command = [sys.executable, "-P", "-m", "orrery.main", "learn", "serve"]

@@ -91,6 +91,7 @@ def test_other_wrong_answer_fails(stage: int, old: str, new: str, rule: str) -> 
     assert problem(stage, solution.replace(old, new)).startswith(f"{rule}:")
 
 
+@pytest.mark.rotating
 def test_only_the_keys_of_a_stopped_server_move(tmp_path: Path) -> None:
     output = run_recipe("ring", tmp_path)
     (stopped,) = re.findall(r"(\w) has stopped", output)

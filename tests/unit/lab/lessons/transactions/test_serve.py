@@ -48,6 +48,7 @@ def serve_until(orrery: tuple[str, ...], directory: Path, *patterns: str) -> str
     return output
 
 
+@pytest.mark.rotating
 def test_solutions_pass_while_clients_are_killed(tmp_path: Path) -> None:
     """The solutions are correct in every interleaving, and the seeds kill a client early in round 1."""
     write_code(tmp_path, "percolator")

@@ -7,11 +7,11 @@ from unittest.mock import patch
 import pytest
 
 from cluster.pipeline import CANCELLED, DENIED, FAILED, OK, PARTIAL, REJECTED
+from cluster.stream.connection import CANCELLED_BATCH_REQUESTS
 from cluster.users.records import Grant
 from net.bearer import as_internal
 from runtime.real import EventLoopNet
 from services.broker.api import client_requests
-from services.broker.api.connection import CANCELLED_BATCH_REQUESTS
 from services.broker.api.outcomes import outcome_of_response
 from services.broker.api.route import ApiRoute
 from services.broker.errors import ErrorCode
@@ -82,6 +82,7 @@ def test_every_response_reports_its_error_codes() -> None:
             assert (outcome, code) == (REJECTED, ErrorCode(1).name), (kind, version)
 
 
+@pytest.mark.slow
 @with_broker
 async def test_every_api_reports_its_resources_and_denials(broker: Broker) -> None:
     client = await broker.log_in("ann", EVERYTHING.for_prefix(b"k"))

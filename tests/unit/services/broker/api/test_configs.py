@@ -1,4 +1,5 @@
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -68,6 +69,18 @@ async def test_broker_configs_are_read_only(api: ConfigsApi) -> None:
     assert (other.error_code, common.error_code, common.configs) == (ErrorCode.INVALID_REQUEST, 0, [])
     change = AlterConfigsRequest([ALTER_RESOURCE(ResourceType.BROKER, "1", [ConfigValue("num.partitions", "2")])])
     assert (await api.alter_configs(change, call(2))).responses[0].error_code == ErrorCode.INVALID_REQUEST
+
+
+async def test_a_topic_has_the_brokers_defaults_unless_it_sets_them(node: BrokerNode) -> None:
+    section = BrokerSection(topic_defaults=("retention.ms=-1", "segment.ms=9"))
+    node = replace(node, topic_defaults=section.default_topic_configs)
+    api = ConfigsApi(node, section)
+    await create_topic(node, "new", 1, {"segment.ms": "7"})
+    assert node.catalog.topics["new"].configs == {"retention.ms": "-1", "segment.ms": "7"}
+    await api.alter_configs(AlterConfigsRequest([ALTER_RESOURCE(ResourceType.TOPIC, "new", [])]), call(2))
+    assert node.catalog.topics["new"].configs == {"retention.ms": "-1", "segment.ms": "9"}
+    with pytest.raises(ValueError, match="unknown topic configuration"):
+        BrokerSection(topic_defaults=("log.retention.ms=-1",))
 
 
 async def test_alter_replaces_and_incremental_alter_merges(api: ConfigsApi, node: BrokerNode) -> None:

@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cluster.stream import connection as module
+from cluster.stream.codec_port import IDLE_CHECK_INTERVAL_S, REQUEST_S_MAX
 from runtime import Net
-from services.broker.api import connection as module
-from services.broker.api.connection import KafkaConnection
 from services.broker.api.frames import READ_BYTES, FrameReader
 from services.broker.api.oversized_produce import OversizedProduceReader
-from services.broker.api.port import IDLE_CHECK_INTERVAL_S, REQUEST_S_MAX, KafkaPort
+from services.broker.api.port import KafkaPort
 from services.broker.api.produce import ProduceApi
 from services.broker.api.route import ApiRoute, HandlerResult, RequestContext, UnackedRequestError, discover_routes
 from services.broker.errors import ErrorCode
@@ -99,7 +99,7 @@ class FakeBroker:
             connections_max=CONNECTIONS_MAX,
         )
         self.wire = FakeTransport()
-        self.connection = cast("KafkaConnection", self.port.accept())
+        self.connection = self.port.accept()
         self.connection.connection_made(self.wire)
 
     async def produce(self, request: ProduceRequest, call: RequestContext) -> HandlerResult:

@@ -10,7 +10,7 @@ from services.broker.catalog import AddPartitions, CreateTopic, DeleteTopic
 from services.broker.errors import ErrorCode
 from services.broker.groups.consumer_protocol import assigned_partitions
 from services.broker.groups.offsets import BeginTxnOffsets, CommitOffsets
-from services.broker.groups.records import ConsumerGroupsState, Offset, TopicOffsets
+from services.broker.groups.records import Offset, TopicOffsets
 from services.broker.wire.messages import groups
 from services.broker.wire.messages.topics import ByTopic, TopicPartitions
 from services.broker.wire.messages.transactions import TxnOffsetCommitRequest
@@ -266,15 +266,6 @@ async def test_an_empty_group_takes_either_protocol_and_other_types_are_not_conv
     assert await listed(served) == [("Classic", "CompletingRebalance")]
 
 
-@with_coordinator
-async def test_no_member_joins_until_all_brokers_are_upgraded(served: LocalCoordinator) -> None:
-    served.is_upgraded = False
-    assert (await served.send(joining("a"))).error_code == ErrorCode.UNSUPPORTED_VERSION
-    assert served.node.shard_for_key("g").groups == ConsumerGroupsState()
-    served.is_upgraded = True
-    assert (await served.send(joining(""), version=0)).member_id
-
-
 @pytest.mark.parametrize(
     ("fields", "error"),
     [
@@ -301,3 +292,10 @@ def test_an_invalid_heartbeat_creates_no_group(fields: dict[str, Any], error: Er
         assert await listed(served) == []
 
     check()
+
+
+@with_coordinator
+async def test_a_large_group_has_kafkas_heartbeat_interval(served: LocalCoordinator) -> None:
+    intervals_ms = [(await served.send(joining(f"m{number}"))).heartbeat_interval_ms for number in range(30)]
+    assert intervals_ms[:4] == [1000] * 4
+    assert intervals_ms[19:] == [5000] * 11

@@ -1,3 +1,4 @@
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -5,11 +6,12 @@ import pytest
 from cluster.replica import ReadTimeout
 from cluster.replica.local import LocalReplica
 from services.broker.api.acls import CLUSTER_OPERATIONS, OPERATIONS_NOT_REQUESTED, TOPIC_OPERATIONS
-from services.broker.api.metadata import AUTO_CREATE_TOPICS_MAX, MetadataApi
+from services.broker.api.metadata import AUTO_CREATE_TOPICS_MAX, RESPONSES_PER_ITERATION_MAX, MetadataApi
 from services.broker.config import BrokerSection
 from services.broker.errors import ErrorCode
 from services.broker.node import BrokerNode
 from services.broker.topics.creation import create_topic
+from services.broker.wire.codec import encode
 from services.broker.wire.messages.cluster import (
     DescribeClusterRequest,
     DescribeTopicPartitionsRequest,
@@ -189,3 +191,35 @@ async def test_describe_partitions_paginates(api: MetadataApi, node: BrokerNode)
     assert pages == [[("a", 0), ("a", 1)], [("b", 0), ("b", 1)], [("b", 2), ("c", 0)]]
     request = DescribeTopicPartitionsRequest(topics=[DescribeTopicPartitionsRequest.Topic(name="x")])
     assert (await api.describe_partitions(request, call(0))).topics[0].error_code == 3
+
+
+@pytest.mark.parametrize("version", [1, 12])
+async def test_partitions_are_encoded_once_until_they_change(api, node, version):
+    async def partitions():
+        response = await api.metadata(MetadataRequest(), call(version))
+        (topic,) = response.topics
+        reused = topic.partitions
+        encoded = b"".join(encode(response, version))
+        topic.partitions = list(reused)
+        assert encoded == b"".join(encode(response, version))
+        return reused
+
+    await create_topic(node, "t", 300, {})
+    assert await partitions() is await partitions()
+    topic = node.catalog.topics["t"]
+    node.shards[topic.shards[0]].replica.set_leader(103)
+    assert (await partitions())[0].leader_id == 3
+    topic.assignments.append([3])
+    assert (await partitions())[0].replica_nodes == [3]
+    topic.shards.append(0)
+    assert len(await partitions()) == 301
+
+
+async def test_a_burst_of_requests_does_not_hold_up_the_event_loop(api):
+    requests = [asyncio.create_task(api.metadata(MetadataRequest(), call(12))) for _ in range(100)]
+    served = 0
+    while served < len(requests):
+        await asyncio.sleep(0)
+        previous = served
+        served = sum(request.done() for request in requests)
+        assert served - previous <= RESPONSES_PER_ITERATION_MAX

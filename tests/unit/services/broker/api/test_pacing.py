@@ -200,6 +200,7 @@ async def test_small_requests_do_not_yield(user: str, monkeypatch: pytest.Monkey
     assert set(results) == {False}
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.usefixtures("low_thresholds")
 @pytest.mark.parametrize("user", CLIENTS)

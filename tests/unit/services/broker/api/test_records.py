@@ -242,13 +242,15 @@ def test_new_producer_batches_do_not_overtake_rejected_batch(comes_again: bool) 
             replica.set_leader(replica.member_id)
             while not broker.node.shards[0].is_active_leader:
                 await asyncio.sleep(0.1)
-            # These requests were already in flight when the first was rejected.
+            # These requests were already in flight when the first was rejected, and a slow broker reads them late.
+            await asyncio.sleep(2 * RETRY_WAIT_S)
             others = [result_of(await send_produce(api, request)) for request in requests[1:]]
             assert [each.error_code for each in (first, *others)] == [ErrorCode.NOT_LEADER_OR_FOLLOWER] * 3
             if not comes_again:
                 # The producer has abandoned the first request.
-                await asyncio.sleep(RETRY_WAIT_S)
                 del requests[0]
+                for request in requests:
+                    assert result_of(await send_produce(api, request)).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
             again = [result_of(await send_produce(api, request)) for request in requests]
             assert [(each.error_code, each.base_offset) for each in again] == [(0, n) for n in range(len(requests))]
 

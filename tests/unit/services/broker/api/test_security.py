@@ -68,7 +68,7 @@ class Broker:
         apis = (
             *(api(node, config) for api in (ConfigsApi, TopicsApi)),
             *(api(node, coordinator) for api in (GroupOffsetsApi, GroupsApi)),
-            ConsumerGroupsApi(node, coordinator, lambda _: asyncio.sleep(0, result=True)),
+            ConsumerGroupsApi(node, coordinator),
             ShareGroupsApi(),
             OffsetsApi(node),
             produce := ProduceApi(node),
@@ -146,7 +146,11 @@ def with_broker(test: Callable[[Broker], Awaitable[None]]) -> Callable[[], None]
             await test(broker)
             await broker_closed(broker)
 
-    return lambda: run_simulated(main)
+    # Not a lambda, which a pytest marker would take as its argument.
+    def run() -> None:
+        run_simulated(main)
+
+    return run
 
 
 async def broker_closed(broker: Broker) -> None:

@@ -42,9 +42,9 @@ def test_retention_deletes_segments_by_age_and_size(partition: Partition) -> Non
         (replace(DEFAULTS, retention_ms=500, retention_bytes=3 * size), 1000, 8),
         (replace(DEFAULTS, retention_ms=500, deletes=False), 9000, 0),
     ):
-        assert retention_start_offset(partition, settings, now_ms) == start, settings
+        assert retention_start_offset(partition, settings, now_ms, 11) == start, settings
     partition.producers.transactions[7] = 2
-    assert retention_start_offset(partition, replace(DEFAULTS, retention_ms=500), 9000) == 2
+    assert retention_start_offset(partition, replace(DEFAULTS, retention_ms=500), 9000, 11) == 2
 
 
 def test_compaction_respects_dirty_ratio_and_lag(partition: Partition) -> None:
@@ -90,7 +90,7 @@ async def test_nothing_expires_while_broker_clocks_disagree(node: BrokerNode) ->
             return 0.0
 
     shard = node.shards[0]
-    configs = {"cleanup.policy": "compact,delete", "segment.bytes": "1", "retention.ms": "1"}
+    configs = {"cleanup.policy": "compact,delete", "segment.bytes": "1", "retention.ms": "0"}
     await node.catalog_shard.propose(CreateTopic(ID, "t", 1, 1, configs))
     for _ in range(3):
         append_to(shard.partitions, (ID, 0), encode_batch([KafkaRecord(b"k", None, 0)]))
@@ -102,8 +102,10 @@ async def test_nothing_expires_while_broker_clocks_disagree(node: BrokerNode) ->
     assert partition.log.start == 3
 
 
-@pytest.mark.parametrize(("retention_ms", "starts"), [(300_000, [0, 0, 1, 1, 4]), (299_999, [1, 1, 1, 4, 4])])
-async def test_delayed_retention_has_kafkas_interval(node: BrokerNode, retention_ms: int, starts: list[int]) -> None:
+@pytest.mark.parametrize(("retention_ms", "starts"), [(10**9, [0, 0, 1, 1, 4, 5]), (1000, [0, 1, 4, 5, 5, 5])])
+async def test_records_with_old_timestamps_are_kept_for_five_minutes(
+    node: BrokerNode, retention_ms: int, starts: list[int]
+) -> None:
     now_s = 0.0
 
     class Clock(SystemClock):
@@ -112,10 +114,10 @@ async def test_delayed_retention_has_kafkas_interval(node: BrokerNode, retention
 
     node = replace(node, clock=Clock())
     shard = node.shards[0]
-    cleaner = Cleaner(node, no_pending_copies, is_delayed=True)
+    cleaner = Cleaner(node, no_pending_copies)
     await node.catalog_shard.propose(CreateTopic(ID, "t", 1, 1, {"retention.ms": str(retention_ms)}))
     found = []
-    for now_s, count in ((0, 1), (299, 0), (300, 0), (599, 3), (600, 0)):  # noqa: B007 - the clock reads it
+    for now_s, count in ((0, 1), (299, 3), (300, 1), (598, 0), (599, 0), (600, 0)):  # noqa: B007
         for _ in range(count):
             append_to(shard.partitions, (ID, 0), encode_batch([KafkaRecord(b"k", b"v", 1337)]))
         await cleaner.clean_shard(shard)

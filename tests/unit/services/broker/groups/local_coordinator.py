@@ -40,14 +40,10 @@ class LocalCoordinator:
         self.broker = broker
         self.node = broker.node
         self.coordinator = coordinator
-        self.is_upgraded = True
         """Whether all brokers support the features of this release."""
-        modern = ConsumerGroupsApi(self.node, coordinator, self._is_supported)
+        modern = ConsumerGroupsApi(self.node, coordinator)
         apis = GroupsApi(self.node, coordinator), GroupOffsetsApi(self.node, coordinator), modern
         self.routes = {route.request: route for api in apis for route in discover_routes(api)}
-
-    async def _is_supported(self, feature: str) -> bool:
-        return self.is_upgraded
 
     async def send(self, request: KafkaRequest[MessageT], version: int | None = None) -> MessageT:
         route = self.routes[type(request)]

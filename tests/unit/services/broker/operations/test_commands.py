@@ -108,6 +108,7 @@ def test_new_topic_is_visible_on_every_broker() -> None:
     run_with_cluster(use)
 
 
+@pytest.mark.slow
 def test_console_produce_and_consume(
     capsysbinary: pytest.CaptureFixture[bytes], lines: Callable[[str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -181,6 +182,23 @@ def test_groups_are_reset_shown_and_deleted(capsys: pytest.CaptureFixture[str], 
         )
         with pytest.raises(OperatorError, match="must be earliest, latest or an offset"):
             await resolve_offsets(client, "t", "-1")
+
+    run_with_cluster(use)
+
+
+def test_a_reset_skips_no_records_by_mistake_and_the_lag_covers_all_partitions(capsys, lines) -> None:
+    async def use(client: BrokerClient) -> None:
+        await topics.create(client, as_json=True, name="t", partitions=2, configs=[])
+        lines("one\ntwo\nthree\n")
+        await console.produce(client, as_json=True, topic="t", key="a")
+        ends = await fetch_offsets_for_timestamp(client, "t", LATEST)
+        await groups.commit_offsets(client, "g", "t", {min(ends, key=ends.get): 0})
+        with pytest.raises(OperatorError, match="beyond the end"):
+            await groups.reset(client, as_json=True, name="g", topic="t", to="1799000000000")
+        capsys.readouterr()
+        await groups.describe(client, as_json=True, name="g")
+        rows = json.loads(capsys.readouterr().out)["partitions"]
+        assert {(row["committed"], row["lag"]) for row in rows} == {(0, 0), (None, 3)}
 
     run_with_cluster(use)
 

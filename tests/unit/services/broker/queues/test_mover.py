@@ -1,16 +1,17 @@
 """Dead letters and move tasks with large messages, with messages that cannot be copied, and with deleted queues."""
 
 import asyncio
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from cluster.replica import ReplicaError
 from services.broker.api.sqs.attributes import with_attributes
 from services.broker.queues import service
 from services.broker.queues.commands import DeleteQueue, ReceiptHandle, RejectMessages
 from services.broker.queues.queue import Queue
 from services.broker.queues.records import MoveStatus, QueueDefinition, QueuePolicy, QueueSettings, SendOptions
-from services.broker.queues.service import RESPONSE_BYTES_MAX, RESTORE_DEAD_LETTERS
+from services.broker.queues.service import RESPONSE_BYTES_MAX
 from services.broker.wire.records import KafkaRecord
 from tests.unit.cluster.test_jobs import install_monitor
 from tests.unit.services.broker.local_broker import LocalBroker, run_simulated
@@ -23,7 +24,7 @@ LARGE = KafkaRecord(None, b"x", 1, [("payload", bytes(1_000_000))])
 async def create_pair(queues, **settings):
     policy = QueuePolicy(dead_letter_queue="dead", group_batches=True, drop_expired=True)
     definition = QueueDefinition(QueueSettings(deliveries_max=1, **settings), policy)
-    return await queues.define("source", definition), await queues.create("dead", QueueSettings())
+    return await queues.define("source", definition), await queues.define("dead", QueueDefinition(QueueSettings()))
 
 
 @pytest.mark.slow
@@ -116,23 +117,18 @@ def test_waiting_dead_letters_return_when_the_redrive_policy_is_removed(group):
     with_queues(test)
 
 
-def test_rejected_message_is_not_restored_and_older_brokers_are_awaited():
+def test_rejected_message_is_not_restored():
     async def test(broker, queues):
         source, _ = await create_pair(queues)
         await queues.propose(DeleteQueue("dead"))
-        missing = {RESTORE_DEAD_LETTERS}
-
-        async def is_supported(feature):
-            return feature not in missing
-
-        queues._is_supported = is_supported
+        queues.restore_dead_letters = AsyncMock(side_effect=ReplicaError("no leader"))
         await queues.send("source", [SMALL] * 2, [])
         (first, _), _ = await queues.receive("source", 2, lease_ms=1000)
         await queues.propose(RejectMessages("source", [ReceiptHandle(0, first.lease)], "bad", broker.node.now_ms()))
         await asyncio.sleep(5)
         assert list(source.dead) == [0, 1]
         assert list(Queue(source.record).exhausted) == [1], "a checkpoint restores the index"
-        missing.clear()
+        del queues.restore_dead_letters
         await asyncio.sleep(5)
         assert (list(source.dead), source.ready_count) == ([0], 1)
 
@@ -173,13 +169,13 @@ def test_move_to_deleted_queue_fails_and_keeps_the_messages():
 
 def test_move_task_takes_no_messages_of_a_recreated_queue():
     async def test(broker, queues):
-        destination = await queues.create("other", QueueSettings())
+        destination = await queues.define("other", QueueDefinition(QueueSettings()))
         receive = queues.receive
 
         async def recreate_then_receive(*arguments, **options):
             queues.receive = receive
             await queues.propose(DeleteQueue("jobs"))
-            await queues.create("jobs", QueueSettings())
+            await queues.define("jobs", QueueDefinition(QueueSettings()))
             await queues.send("jobs", [SMALL], [])
             return await receive(*arguments, **options)
 
@@ -194,7 +190,7 @@ def test_move_task_takes_no_messages_of_a_recreated_queue():
 
 
 def test_a_receive_reads_only_the_bodies_that_its_response_needs(monkeypatch):
-    read = service._read_records
+    read = service.read_records
     counts = []
 
     async def count_records(*arguments):
@@ -202,11 +198,11 @@ def test_a_receive_reads_only_the_bodies_that_its_response_needs(monkeypatch):
         return found
 
     async def test(broker, queues):
-        await queues.create("source", QueueSettings())
+        await queues.define("source", QueueDefinition(QueueSettings()))
         for _ in range(20):
             await queues.send("source", [LARGE], [])
         monkeypatch.setattr(service, "READ_AHEAD_BYTES", 1)
-        monkeypatch.setattr(service, "_read_records", count_records)
+        monkeypatch.setattr(service, "read_records", count_records)
         assert len(await queues.receive("source", 1000, lease_ms=60_000)) == 3
         assert sum(counts) < 10
         received = 3

@@ -1,4 +1,4 @@
-"""Group batches, lease updates, expiry, dead-letter queues, move tasks and the upgrade check."""
+"""Group batches, lease updates, expiry, dead-letter queues and move tasks."""
 
 import asyncio
 import random
@@ -6,8 +6,6 @@ import random
 import msgspec
 import pytest
 
-from cluster.replica.commands import CommandRefused
-from runtime.tasks import TaskScope
 from services.broker.queues.envelope import Envelope, decode_envelope, encode_envelope, message_id
 from services.broker.queues.queue import Queue
 from services.broker.queues.records import (
@@ -20,7 +18,6 @@ from services.broker.queues.records import (
     QueueSettings,
     SendOptions,
 )
-from services.broker.queues.service import QueueService
 from services.broker.wire.records import KafkaRecord
 from tests.unit.services.broker.local_broker import LocalBroker, run_simulated
 from tests.unit.services.broker.queues.test_service import serving
@@ -133,10 +130,10 @@ def test_dead_letter_moves_to_its_queue_and_back(is_created_late):
             source = await queues.define("source", definition)
             await queues.send("source", [KafkaRecord(None, b"x", 7)], [])
             if not is_created_late:
-                await queues.create("dead", QueueSettings())
+                await queues.define("dead", QueueDefinition(QueueSettings()))
             await queues.receive_batched("source", 1, 0, 0)
             await asyncio.sleep(5)
-            dead = await queues.create("dead", QueueSettings())
+            dead = await queues.define("dead", QueueDefinition(QueueSettings()))
             assert len(await queues.receive_batched("source", 1, 0, 0)) == is_created_late
             ((_, record),) = await queues.receive_batched("dead", 10, 0, 5)
             envelope = decode_envelope(record.key)
@@ -162,22 +159,13 @@ def test_concurrent_sends_share_one_proposal():
     run_simulated(main)
 
 
-def test_new_commands_wait_for_older_brokers():
-    async def main():
-        is_upgraded = False
-
-        async def is_supported(feature):
-            return is_upgraded
-
-        async with LocalBroker.running() as broker, TaskScope("test"):
-            queues = QueueService(broker.node, is_supported)
-            await queues.create("old", QueueSettings())
-            await queues.redefine("old", lambda _: QueueDefinition(QueueSettings(lease_ms=5)))
-            unlimited = QueueDefinition(QueueSettings(deliveries_max=0))
-            for attempt in (queues.define("new", unlimited), queues.redefine("old", lambda _: unlimited)):
-                with pytest.raises(CommandRefused, match="UPGRADING"):
-                    await attempt
-            is_upgraded = True
-            assert (await queues.redefine("old", lambda _: unlimited)).record.definition == unlimited
-
-    run_simulated(main)
+def test_receive_attempts_survive_a_checkpoint_and_do_not_accumulate():
+    queue = Queue(QueueRecord(b"q" * 16, QueueSettings(), 0))
+    queue.send(0, 100, (), 0)
+    kept = queue.receive_attempt(1, 1000, "kept", 0)
+    for number in range(99):
+        (delivery,) = queue.receive_attempt(1, 1000, str(number), 0)
+        queue.acknowledge(delivery.number, delivery.lease, 0)
+    assert len(queue.record.attempts) <= 3
+    restored = Queue(msgspec.msgpack.decode(msgspec.msgpack.encode(queue.record), type=QueueRecord))
+    assert restored.receive_attempt(1, 1000, "kept", 0) == kept

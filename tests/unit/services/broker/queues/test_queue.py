@@ -12,7 +12,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from services.broker.queues.queue import SEND_TIME_RESOLUTION_MS, Queue
+from services.broker.queues.message_states import SEND_TIME_RESOLUTION_MS
+from services.broker.queues.queue import Queue
 from services.broker.queues.records import QueueRecord, QueueSettings, SendOptions
 
 DELIVERIES_MAX = 3

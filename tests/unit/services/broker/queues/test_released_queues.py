@@ -19,7 +19,6 @@ RECORDED = json.loads(Path(__file__).with_name("released_queues.json").read_text
 def test_stored_queue_behaves_as_in_its_release(release):
     recorded = RECORDED[release]
     queue = Queue(msgspec.msgpack.decode(bytes.fromhex(recorded["record"]), type=QueueRecord))
-    assert queue.record.definition.is_basic
     for now_ms, *expected in recorded["steps"]:
         queue.tick(now_ms, 100)
         taken = queue.lease_messages(3, 0, now_ms)

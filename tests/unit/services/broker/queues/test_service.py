@@ -15,7 +15,7 @@ from cluster.replica.replica import COMMAND_BYTES_MAX
 from runtime.sim import SimDisk
 from runtime.tasks import TaskScope
 from services.broker.cleaning.cleaner import Cleaner
-from services.broker.queues import service as module
+from services.broker.queues import maintenance
 from services.broker.queues.commands import (
     AcknowledgeMessages,
     DeleteQueue,
@@ -26,7 +26,7 @@ from services.broker.queues.commands import (
     RelocateMessageBodies,
     SendMessages,
 )
-from services.broker.queues.records import QueueSettings, SendOptions
+from services.broker.queues.records import QueueDefinition, QueueSettings, SendOptions
 from services.broker.queues.service import DeliveredMessage, QueueService
 from services.broker.shard.framing import RecordBatchFraming
 from services.broker.shard.machine import ShardMachine, ShardSectionId
@@ -46,7 +46,7 @@ async def serving(broker: LocalBroker) -> AsyncIterator[QueueService]:
     queues = QueueService(broker.node)
     async with TaskScope("test") as scope:
         scope.spawn(queues.run(), name="queues")
-        await queues.create("jobs", SETTINGS)
+        await queues.define("jobs", QueueDefinition(SETTINGS))
         yield queues
         scope.cancel()
 
@@ -140,11 +140,8 @@ def test_at_most_once() -> None:
     with_queues(test)
 
 
-def test_exists_not_found_and_full_errors() -> None:
+def test_not_found_and_full_errors() -> None:
     async def test(broker: LocalBroker, queues: QueueService) -> None:
-        await queues.create("jobs", SETTINGS)
-        with pytest.raises(CommandRefused, match="EXISTS"):
-            await queues.create("jobs", QueueSettings())
         for attempt in (queues.receive("none", 1, wait_s=9), queues.send("none", [KafkaRecord(None, b"")], [])):
             with pytest.raises(CommandRefused) as refused:
                 await attempt
@@ -155,7 +152,7 @@ def test_exists_not_found_and_full_errors() -> None:
         with pytest.raises(CommandRefused, match="NOT_FOUND"):
             await waiting
         # A new queue with the same name inherits no state.
-        await queues.create("jobs", QueueSettings(messages_max=1))
+        await queues.define("jobs", QueueDefinition(QueueSettings(messages_max=1)))
         assert await send(queues, b"new", options=SendOptions(dedup="n")) == [0]
         assert await send(queues, b"new", options=SendOptions(dedup="n")) == [0]
         with patch.object(queues, "propose") as propose, pytest.raises(CommandRefused, match="FULL"):
@@ -188,7 +185,7 @@ def test_response_size_is_bounded() -> None:
 
 
 def test_few_old_messages_do_not_block_log_truncation(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "SPARSE_BYTES_MIN", 1000)
+    monkeypatch.setattr(maintenance, "SPARSE_BYTES_MIN", 1000)
 
     async def test(broker: LocalBroker, queues: QueueService) -> None:
         old = await send(queues, b"old", b"older", options=SendOptions(delay_ms=50_000))
@@ -210,8 +207,9 @@ def test_few_old_messages_do_not_block_log_truncation(monkeypatch: pytest.Monkey
     with_queues(test)
 
 
+@pytest.mark.slow
 def test_compaction_copies_more_bytes_than_one_command_holds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "SPARSE_BYTES_MIN", 1000)
+    monkeypatch.setattr(maintenance, "SPARSE_BYTES_MIN", 1000)
     propose = DataShard.propose_encoded
 
     async def propose_within_limit(shard: DataShard, command: bytes, *, timeout_s: float) -> object:
@@ -235,7 +233,7 @@ def test_compaction_copies_more_bytes_than_one_command_holds(monkeypatch: pytest
 
 
 def test_compaction_copies_no_bodies_into_a_recreated_queue(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "SPARSE_BYTES_MIN", 1000)
+    monkeypatch.setattr(maintenance, "SPARSE_BYTES_MIN", 1000)
     propose = DataShard.propose
 
     async def test(broker: LocalBroker, queues: QueueService) -> None:
@@ -243,7 +241,7 @@ def test_compaction_copies_no_bodies_into_a_recreated_queue(monkeypatch: pytest.
             if isinstance(command, RelocateMessageBodies):
                 monkeypatch.undo()
                 await queues.propose(DeleteQueue("jobs"))
-                await queues.create("jobs", SETTINGS)
+                await queues.define("jobs", QueueDefinition(SETTINGS))
                 await send(queues, b"new")
             return await propose(shard, command)
 
@@ -251,7 +249,7 @@ def test_compaction_copies_no_bodies_into_a_recreated_queue(monkeypatch: pytest.
         await send(queues, b"old", options=SendOptions(delay_ms=500_000))
         await send(queues, *[bytes(100)] * 100)
         await acknowledge_all(broker, queues, await queues.receive("jobs", 100))
-        await asyncio.sleep(2 * module.SPARSE_CHECK_INTERVAL_S)
+        await asyncio.sleep(2 * maintenance.SPARSE_CHECK_INTERVAL_S)
         assert bodies_of(await queues.receive("jobs", 10)) == [b"new"]
 
     with_queues(test)
@@ -263,7 +261,7 @@ def test_receive_returns_no_bodies_of_a_recreated_queue(monkeypatch: pytest.Monk
             monkeypatch.undo()
             result = await queues.propose(command)
             await queues.propose(DeleteQueue("jobs"))
-            await queues.create("jobs", SETTINGS)
+            await queues.define("jobs", QueueDefinition(SETTINGS))
             await send(queues, b"new")
             return result
 
@@ -272,7 +270,7 @@ def test_receive_returns_no_bodies_of_a_recreated_queue(monkeypatch: pytest.Monk
             monkeypatch.setattr(queues, "propose", propose_then_recreate)
             assert bodies_of([*await receive(), *await receive()]) == [b"new"]
             await queues.propose(DeleteQueue("jobs"))
-            await queues.create("jobs", SETTINGS)
+            await queues.define("jobs", QueueDefinition(SETTINGS))
 
     with_queues(test)
 
@@ -281,7 +279,7 @@ def test_leases_expire_while_compaction_fails(monkeypatch: pytest.MonkeyPatch) -
     async def fail(_maintainer: object) -> bool:
         raise CommandRefused("DISK_FULL")
 
-    monkeypatch.setattr(module._QueueMaintainer, "_compact_sparse_log", fail)
+    monkeypatch.setattr(maintenance.QueueMaintainer, "_compact_sparse_log", fail)
 
     async def test(broker: LocalBroker, queues: QueueService) -> None:
         await send(queues, b"job")

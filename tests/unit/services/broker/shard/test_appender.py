@@ -34,7 +34,7 @@ class SlowShard:
 async def test_small_batches_do_not_wait_behind_bulk_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(appender_module, "encode_append_command", lambda batches, term, now_ms: batches)
+    monkeypatch.setattr(appender_module, "encode_append_command", lambda batches, *_: batches)
     shard = SlowShard()
     appender = Appender(cast("DataShard", shard), lambda: 0)
     large = memoryview(bytes(COMMAND_BYTES))
@@ -60,7 +60,7 @@ async def test_small_batches_do_not_wait_behind_bulk_connection(
 async def test_in_flight_limit_shrinks_when_small_batches_are_slow(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(appender_module, "encode_append_command", lambda batches, term, now_ms: batches)
+    monkeypatch.setattr(appender_module, "encode_append_command", lambda batches, *_: batches)
     monkeypatch.setattr(appender_module, "SMALL_PRODUCER_LATENCY_S_MAX", -1.0)
     shard = SlowShard()
     appender = Appender(cast("DataShard", shard), lambda: 0)

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 import msgspec
 import pytest
 
+from cluster.pb.orrery.broker.v1.segments_pb2 import SegmentPiece
 from cluster.raft.core.types import Configuration
 from cluster.replica import LocalReplica
 from runtime import SyncFailed
@@ -158,5 +159,36 @@ def test_a_snapshot_whose_segments_are_gone_is_refused() -> None:
         snapshot = single_chunk(msgspec.msgpack.encode(Snapshot(OTHER, source.partitions.checkpoint_records(), {})))
         with pytest.raises(ValueError, match="too old"):
             await machine.restore(snapshot)
+
+    run_simulated(main)
+
+
+class StallingCall:
+    """A call that returns at most 100 bytes, and then stalls unless they are the last."""
+
+    def __init__(self, peer: ShardDisk, missing: MissingSegment) -> None:
+        self._peer = peer
+        self._missing = missing
+
+    async def __aiter__(self) -> AsyncIterator[SegmentPiece]:
+        name, segment, position = self._missing
+        length = min(100, segment.size_bytes - position)
+        yield SegmentPiece(data=await self._peer.store.read_segment(name, segment, position, length))
+        if position + length < segment.size_bytes:
+            await asyncio.Event().wait()
+
+    def cancel(self) -> None:
+        pass
+
+
+def test_a_copy_resumes_after_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        _, peer = await disk_with_records()
+        log = peer.partitions.get_or_create(TOPIC, 0).log
+        (segment,) = log.capture_state().segments
+        own = await open_disk(SimDisk(random.Random(2)))
+        fetcher = SegmentFetcher(lambda _: object(), lambda: [PEER], 2, own, CopyRateLimiter(1e9))
+        monkeypatch.setattr(fetcher, "_start_read_call", lambda _, missing: StallingCall(peer, missing))
+        await fetcher.copy(MissingSegment(log.name, segment, 0))  # It verifies the copy's checksum.
 
     run_simulated(main)

@@ -8,9 +8,9 @@ from services.cache.isolation.admission import check_allowed_without_quorum
 from services.cache.isolation.merging import OfflineLogEntry, merge_entries, mergeable_effects
 from services.cache.keyspace.database import Effect
 from services.cache.node import Node
+from services.cache.protocol.reply import CommandError
 from services.cache.replication.change_history import NEVER, ChangeHistory, ChangeKind, encode_effects
 from services.cache.replication.hybrid_clock import HybridClock
-from services.cache.reply import CommandError
 from tests.unit.services.cache.client import Client, ManualClock, SeededRandomness
 
 

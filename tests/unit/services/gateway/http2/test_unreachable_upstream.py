@@ -5,6 +5,7 @@ from collections import Counter
 from typing import Any
 
 import grpc.aio
+import pytest
 
 from cluster.pb.orrery.rpctest.v1 import rpctest_pb2 as pb
 from cluster.pb.orrery.rpctest.v1 import rpctest_pb2_grpc as stubs
@@ -32,6 +33,7 @@ async def serve(runtime: Runtime) -> None:
     await asyncio.Event().wait()
 
 
+@pytest.mark.slow
 def test_partitioned_upstream_fails_few_calls() -> None:
     """The server is partitioned for a minute, and the gateway is not notified."""
     codes = Counter[str]()

@@ -128,6 +128,7 @@ async def test_other_connect_protocols_return_501() -> None:
         assert (await client.request(udp)).status == b"501"
 
 
+@pytest.mark.slow
 async def test_open_tunnels_do_not_block_shutdown() -> None:
     async with running_proxy(Echo().serve) as run, http2_client(run.proxy.address) as client:
         talk = client.start_request(CONNECT)

@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+import pytest
+
 from cluster.clients.kv import KvClient
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import PutRequest
 from net.resilience import SharedTokenBucketLimiter
@@ -41,6 +43,7 @@ class Gateway:
         await self.exchange.close()
 
 
+@pytest.mark.slow
 async def test_quota_usage_is_shared_until_gateway_stops() -> None:
     async with LocalNode.start(clock=CLOCK, random=SystemRandomness()) as kv, Gateway(kv.address).running() as first:
         async with Gateway(kv.address).running() as second:

@@ -47,6 +47,7 @@ def get(url):
             return error.code
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("has_file", [False, True])
 def test_one_command_registers_an_application_and_routes_to_it(port, capsys, monkeypatch, tmp_path, has_file):
     monkeypatch.setenv("ORRERY_PORT_RANGE", AUTO_PORT_RANGE)
@@ -141,12 +142,6 @@ def test_options_and_static_files(port, capsys, monkeypatch, tmp_path):
         ):
             assert apps(*words) == 2
             assert message in capsys.readouterr().err
-
-        with monkeypatch.context() as patch:
-            page_of_release_05 = {"file": "", "fault": "", "routes": [], "rejected_tags": []}
-            patch.setattr(applications, "_get_admin_page", lambda node, page: page_of_release_05)
-            assert apps("add", "other", port, "--keep-prefix") == 1
-            assert "runs a release without route options" in capsys.readouterr().err
 
         assert apps("remove", "site") == apps("remove", "all") == apps("remove", "shop", port) == 0
         assert list((root / "config" / "orrery-sites").iterdir()) == []

@@ -230,6 +230,7 @@ async def test_client_that_sends_without_reading_is_disconnected(is_memory_short
         writer.close()
 
 
+@pytest.mark.slow
 async def test_paused_client_is_disconnected_under_memory_pressure() -> None:
     may_end = asyncio.Event()
 
@@ -269,6 +270,7 @@ async def test_slow_upstream_applies_backpressure_to_client() -> None:
         writer.close()
 
 
+@pytest.mark.slow
 async def test_long_upload_does_not_trigger_upstream_timeout() -> None:
     """The upload takes several times the upstream timeout."""
     timeout_s = 0.5

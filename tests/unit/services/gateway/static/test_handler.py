@@ -239,3 +239,28 @@ async def test_a_truncated_file_aborts_its_response(site):
             os.truncate(site / "large.txt", 0)
             await reply.whole.wait()
         assert reply.code
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+async def test_a_file_is_not_served_once_env_file_lists_it(site, encoding):
+    (site / "app.cfg").write_bytes(SECRET)
+    async with serving(site) as (_, client):
+        for listed, status in ("other.cfg", b"200"), ("app.cfg", b"404"):
+            (site.parent / "orrery.toml").write_text(f'env_file = ["{site.name}/{listed}"]', encoding)
+            assert (await get(client, "/shop/app.cfg")).status == status
+
+
+async def test_a_projects_secrets_are_not_served(site):
+    private = ["orrery.toml", "api.env", "saved/orrery-copies/1.json", "saved/orrery-chunks/a", "saved/orrery-data/a"]
+    private += ["other/state.json", "other/secrets/membership.keys", "other/logs/kv-1.log"]
+    private += ["node/identity.json", "node/lock", "node/wal/1"]
+    public = ["data/state.json", "data/identity.json", "other/page.html"]
+    for name in (*private, *public):
+        (site / name).parent.mkdir(parents=True, exist_ok=True)
+        (site / name).write_bytes(SECRET)
+    (site / "alias.txt").symlink_to("orrery.toml")
+    async with serving(site) as (_, client):
+        served = [
+            name for name in (*private, "alias.txt", *public) if (await get(client, f"/shop/{name}")).body == SECRET
+        ]
+    assert served == public

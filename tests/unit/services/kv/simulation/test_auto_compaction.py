@@ -1,4 +1,4 @@
-"""Tests automatic compaction, which is the default for new clusters."""
+"""Tests automatic compaction, which is off by default, as in etcd."""
 
 import asyncio
 
@@ -13,16 +13,21 @@ from cluster.pb.etcd.etcdserverpb.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
-from services.kv import config
-from services.kv.simulation.cluster import KvCluster
+from services.kv.config import KvSection
+from services.kv.simulation.cluster import ClusterShape, KvCluster
 from services.kv.simulation.member_channels import MemberChannels
 from tests.unit.services.kv.simulation.conftest import FaultFreeRunner
 
 
-def test_new_cluster_auto_compacts_and_cancels_lagging_watchers(
+def test_history_is_kept_by_default() -> None:
+    assert KvSection().retention is None
+
+
+def test_retention_compacts_and_cancels_lagging_watchers(
     calmly: FaultFreeRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(config, "RETENTION", "5s")
+    settings = {**ClusterShape().settings, "kv.auto_compaction_retention": "5s"}
+    monkeypatch.setattr(ClusterShape, "settings", settings)
 
     async def work(cluster: KvCluster, access: MemberChannels) -> None:
         for _ in range(4):

@@ -352,6 +352,7 @@ async def test_a_renewal_of_a_lease_that_ended_is_refused(service: LocalLockServ
     assert (await one.receive()).HasField("session_lost")
 
 
+@pytest.mark.slow
 async def test_expired_session_keeps_locks_during_lock_delay(service: LocalLockService) -> None:
     """The session expires after its TTL, and its lock is not granted again until the lock delay has passed."""
     one, session = await open_session(service, ttl_s=1, lock_delay_s=1)

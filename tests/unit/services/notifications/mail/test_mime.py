@@ -48,12 +48,16 @@ async def display(raw):
         (b"Content-Type: text/plain; charset=Shift_JIS\r\n\r\n\x93\xfa", "日"),
         (b"Content-Type: text/plain; charset=utf-16\r\n\r\n\xff\xfea\0", "a"),
         (b"Content-Type: text/plain; charset=us-ascii\r\n\r\n\xc3\xa9", "é"),
-        (b"Content-Type: text/plain; charset=zlib\r\n\r\n\x80 \xe9", "€ é"),
+        (b"Content-Type: text/plain; charset=ANSI_X3.4-1968\r\n\r\n\xc3\xa9", "é"),
+        (b"Content-Type: text/plain; charset=zlib\r\n\r\n\x80 \xc3\xa9", "\ufffd é"),
         (b"Content-Transfer-Encoding: BASE64\n\naG\n!k", "hi"),
         (b"Content-Transfer-Encoding: base64\n\naGVsbG8=\r\nd29ybGQhIQ==\r\nYQ", "helloworld!!a"),
         (b"Content-Type: text/html\n\n<META charset='windows-1251'>\xcf\xf0\xe8", "При"),
         (b"Content-Type: text/html; charset=utf-8\n\n<meta charset=koi8-r>\xc3\xa9", "é"),
         (b"Content-Type: text/plain; charset=utf-7\n\n+2AA-", "\ufffd"),
+        (b"Content-Type: text/plain; charset=utf-16\n\n\0a", "a"),
+        (b"Subject: undeclared\n\n\xe9 \xc3\xa9", "\ufffd é"),
+        (b"Content-Type: text/plain; charset=utf-16le\n\n\0\xd8", "\ufffd"),
         (b"Content-Type: text/plain;\r\ncharset=koi8-r\r\n\r\n\xf0\xd2\xc9", "При"),
         (b"Subject: a\r\nno empty line\r\n\r\nNote: b", "no empty line\r\n\r\nNote: b"),
         (b"Subject: Hi\r\nHello\r\nCode: 1\r\nBye", "Hello\r\nCode: 1\r\nBye"),
@@ -86,13 +90,16 @@ async def test_html_as_text(html, text):
 @pytest.mark.parametrize(
     ("labels", "codec", "text"),
     [
-        ("ISO-8859-1 latin1 x-cp1252", "cp1252", "“5 €”"),
-        ("Shift_JIS windows-31j x-sjis", "cp932", "①髙㈱"),
+        ("ISO-8859-1 latin1 latin-1 x-cp1252", "cp1252", "“5 €”"),
+        ("Shift_JIS windows-31j x-sjis cp932", "cp932", "①髙㈱"),
         ("euc-jp x-euc-jp", "euc_jis_2004", "①日本"),
         ("iso-2022-jp", "iso2022_jp_ext", "日本ｶﾅ"),
-        ("euc-kr ks_c_5601-1987 windows-949", "cp949", "똠"),
+        ("euc-kr ks_c_5601-1987 windows-949 cp949", "cp949", "똠"),
+        ("ISO-2022-KR", "iso2022_kr", "한국"),
         ("big5 x-x-big5", "cp950", "碁恒€"),
-        ("gb2312 GBK x-gbk", "gbk", "镕"),
+        ("gb2312 GBK x-gbk", "gb18030", "镕😀"),
+        ("HZ-GB-2312", "hz", "中文"),
+        ("cp850 IBM850", "cp850", "Grüße"),
         ("x-cp1250 cp-1250", "cp1250", "Příliš"),
         ("iso-8859-8-i", "iso8859_8", "שלום"),
         ("x-mac-cyrillic", "mac_cyrillic", "При"),
@@ -194,6 +201,7 @@ async def test_every_charset_accepts_any_bytes():
         )
 
 
+@pytest.mark.slow
 async def test_mutated_mail_is_displayed():
     generator = random.Random(1)
     atoms = [*(bytes([byte]) for byte in b"\r\n\0\xff\"'()<>;:=?*%@,\\ -9"), b"--b\r\n", MULTIPART, b"&#99999999999;"]

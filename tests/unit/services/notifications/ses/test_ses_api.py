@@ -37,14 +37,10 @@ class Client:
         self.stored = []
         self.turns = asyncio.Lock()
         randomness = SimpleNamespace(bytes=random.Random(1).randbytes)
-        self.is_upgraded = True
         self.inbox = new_inbox()
-        self.resources = ResourceStore(self.inbox, self._is_supported)
+        self.resources = ResourceStore(self.inbox)
         clock = SimpleNamespace(wall_s=lambda: 1e9)
         self._api = SesApi(new_pipeline(), FixedUser(), randomness, self, clock, self.resources)
-
-    async def _is_supported(self, _feature):
-        return self.is_upgraded
 
     async def add(self, raw, sender, recipients, *, user, message_id):
         self.stored.append((raw, sender, recipients))

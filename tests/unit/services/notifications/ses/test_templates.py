@@ -1,5 +1,7 @@
 """Handlebars templates, their limits, and the stored resources."""
 
+import json
+
 import pytest
 
 from services.notifications.mail.state import InboxState
@@ -9,10 +11,26 @@ from tests.unit.services.notifications.ses.test_ses_api import ENVELOPE, Client,
 NESTED_LOOPS = "{{#each @root.a}}" * 6 + "{{/each}}" * 6
 
 
+async def stored(client, data, **content):
+    """Stores a template, and returns the content of a message that uses it."""
+    await client.send("templates", TemplateName="stored", TemplateContent=content)
+    return {"Template": {"TemplateName": "stored", "TemplateData": json.dumps(data)}}
+
+
+@pytest.mark.parametrize("text", ["{{#if a}}a{{/if}}", "{{~#each a}}a{{/each}}", "{{^a}}a{{/a}}", "{{> a}}"])
+async def test_an_inline_template_has_only_substitutions(text):
+    client = Client()
+    status, output = await client.send(**ENVELOPE, Content=template({"a": [1]}, Html=text))
+    assert (status, client.stored) == (400, [])
+    assert "only simple substitutions" in output["Message"]
+
+
 async def test_blocks_and_inline_partials_are_rendered_without_escaping():
     client = Client()
     text = '{{#*inline "row"}}{{@index}}={{name}};{{/inline}}{{#each a}}{{> row}}{{/each}}{{#if b}}b{{else}}-{{/if}}'
-    await client.send(**ENVELOPE, Content=template({"a": [{"name": "<é>"}, {"name": 2}]}, Text=text + "{{log a}}"))
+    await client.send(
+        **ENVELOPE, Content=await stored(client, {"a": [{"name": "<é>"}, {"name": 2}]}, Text=text + "{{log a}}")
+    )
     assert client.last.get_content() == "0=<é>;1=2;-"
 
 
@@ -36,7 +54,7 @@ async def test_blocks_and_inline_partials_are_rendered_without_escaping():
 async def test_inline_partials_lengths_and_chained_conditions(text, expected):
     client = Client()
     data = {"name": "Ann", "items": [0], "none": [], "box": {"length": 7}}
-    await client.send(**ENVELOPE, Content=template(data, Text=text))
+    await client.send(**ENVELOPE, Content=await stored(client, data, Text=text))
     assert client.last.get_content() == expected
 
 
@@ -47,20 +65,21 @@ UNSUBSCRIBE = "{{amazonSESUnsubscribeUrl}}"
     "content",
     [
         template({}, Html=UNSUBSCRIBE),
-        template({"a": 1}, Text="{{#if a}}" + UNSUBSCRIBE + "{{/if}}"),
+        {"Template": {"TemplateName": "stored", "TemplateData": '{"a": 1}'}},
         {"Simple": {"Subject": {"Data": "s"}, "Body": {"Html": {"Data": UNSUBSCRIBE}}}},
         {"Simple": {"Subject": {"Data": "s"}, "Body": {"Text": {"Data": UNSUBSCRIBE}}}},
     ],
 )
 async def test_list_management_supplies_the_unsubscribe_url(content):
     client = Client()
+    await stored(client, {}, Text="{{#if a}}" + UNSUBSCRIBE + "{{/if}}")
     await client.send(**ENVELOPE, Content=content, ListManagementOptions={"ContactListName": "news"})
     assert client.last.get_content() == "https://unsubscribe.invalid/"
 
 
 async def test_a_backslash_escapes_a_placeholder():
     client = Client()
-    await client.send(**ENVELOPE, Content=template({"a": 1}, Text=r"\{{a}} {{a}}"))
+    await client.send(**ENVELOPE, Content=await stored(client, {"a": 1}, Text=r"\{{a}} {{a}}"))
     assert client.last.get_content() == "{{a}} 1"
 
 
@@ -84,7 +103,9 @@ async def test_a_backslash_escapes_a_placeholder():
 )
 async def test_an_invalid_or_excessive_template_is_rejected_with_its_cause(text, message):
     client = Client()
-    status, output = await client.send(**ENVELOPE, Content=template({"a": [0] * 60, "big": "x" * 100_000}, Text=text))
+    status, output = await client.send(
+        **ENVELOPE, Content=await stored(client, {"a": [0] * 60, "big": "x" * 100_000}, Text=text)
+    )
     assert (status, client.stored) == (400, [])
     assert message in output["Message"]
 
@@ -96,7 +117,7 @@ async def test_the_entries_of_a_request_share_one_time_limit(monkeypatch):
     _, output = await client.send(
         "outbound-bulk-emails",
         FromEmailAddress="shop@example.test",
-        DefaultContent=template({"a": [0] * 100}, Text=NESTED_LOOPS),
+        DefaultContent=await stored(client, {"a": [0] * 100}, Text=NESTED_LOOPS),
         BulkEmailEntries=[{"Destination": ENVELOPE["Destination"]}] * 50,
     )
     assert all("1 s of CPU time" in each["Error"] for each in output["BulkEmailEntryResults"])
@@ -113,11 +134,3 @@ async def test_the_size_limit_counts_replacements_and_deletions_and_survives_a_r
     reopened = InboxState(current.engine)
     assert (reopened.resources, reopened.resource_bytes) == (current.resources, state.RESOURCE_BYTES_MIN)
     assert current.resource_bytes == reopened.resource_bytes
-
-
-async def test_nothing_is_stored_while_an_older_member_runs():
-    client = Client()
-    client.is_upgraded = False
-    assert (await client.send("templates", TemplateName="a", TemplateContent={}))[0] == 503
-    assert (await client.send("identities", EmailIdentity="a@example.test"))[0] == 200
-    assert client.inbox.shard.state.resources == {}

@@ -22,7 +22,12 @@ from services.notifications.sns.store import TopicStore
 from tests.unit.cluster.aws.fixed_user import FixedUser
 from tests.unit.cluster.pipeline.standalone import new_pipeline
 
-SIGNED = ("authorization", "AWS4-HMAC-SHA256 Credential=k/20260101/us-east-1/sns/aws4_request")
+
+def signature(region):
+    return "authorization", f"AWS4-HMAC-SHA256 Credential=k/20260101/{region}/sns/aws4_request"
+
+
+SIGNED = signature("us-east-1")
 
 
 def queue_arn(name):
@@ -40,6 +45,7 @@ class Sns:
         self.queues = defaultdict(list)
         self.requests = defaultdict(list)
         self.mail = []
+        self.region = "us-east-1"
         self.is_broker_down = False
         self.full_disk = ""
         self.user = FixedUser()
@@ -71,6 +77,7 @@ class Sns:
         await asyncio.sleep(self.mail_delay_s)
 
     async def send_to_sqs(self, queue, messages, _timeout_s):
+        queue = queue.removeprefix("us-east-1:")
         if self.is_broker_down:
             raise DeliveryFailed("UNAVAILABLE", retryable=True)
         if queue.startswith("three") and len(self.queues[queue]) + len(messages) > 3:
@@ -107,7 +114,9 @@ class Sns:
         for number, (name, value) in enumerate((attributes or {}).items(), 1):
             text = value if isinstance(value, str) else json.dumps(value)
             parameters |= {f"Attributes.entry.{number}.key": name, f"Attributes.entry.{number}.value": text}
-        return await self.request("POST", "/", urlencode({"Action": action, **parameters}).encode(), SIGNED)
+        return await self.request(
+            "POST", "/", urlencode({"Action": action, **parameters}).encode(), signature(self.region)
+        )
 
     async def follow(self, link):
         return await self.request("GET", link.removeprefix("http://sns:80"))

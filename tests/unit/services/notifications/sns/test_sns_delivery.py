@@ -239,7 +239,7 @@ def test_messages_that_a_queue_would_reject_are_adapted():
         topic = await sns.create_topic("t")
         policy = {"FilterPolicy": {"k": ["v"]}, "FilterPolicyScope": "MessageBody"}
         filtered = await sns.subscribe_queue(topic, "filtered", **policy)
-        assert await sns.subscribe(topic, "sqs", "arn:aws:sqs:eu-west-1:123456789012:filtered") == filtered
+        assert await sns.subscribe(topic, "sqs", "arn:aws:sqs:us-east-1:123456789012:filtered") == filtered
         await sns.subscribe_queue(topic, "raw", RedrivePolicy=REDRIVE)
         await sns.subscribe(topic, "sqs", queue_arn("wrapped"))
         fields = {"Name": "AWS.SNS.SMS.SMSType", "Value.DataType": "String", "Value.StringValue": "Transactional"}

@@ -62,6 +62,7 @@ def test_listings_have_pages_and_records_have_limits(monkeypatch):
     simulate(test)
 
 
+@pytest.mark.slow
 def test_random_parameters_never_cause_an_internal_error_or_block_a_delivery():
     rng = random.Random(1)
     names = [

@@ -48,6 +48,28 @@ def test_many_subscriptions_resume_gradually_and_share_the_rate_of_retries(monke
     simulate(test)
 
 
+def test_a_slow_broker_gets_more_time_for_each_attempt():
+    async def test(sns):
+        send = sns.send_to_sqs
+        timeouts_s = []
+
+        async def send_to_sqs(queue, messages, timeout_s):
+            timeouts_s.append(timeout_s)
+            await asyncio.sleep(min(timeout_s, 12))
+            if timeout_s < 12:
+                raise DeliveryFailed("no response", retryable=True)
+            await send(queue, messages, timeout_s)
+
+        topic = await sns.create_topic("t")
+        await sns.subscribe_queue(topic, "q")
+        sns.send_to_sqs = send_to_sqs
+        await sns.publish(topic, "a")
+        await asyncio.sleep(60)
+        assert (sns.bodies("q"), timeouts_s) == (["a"], [5, 10, 20])
+
+    simulate(test)
+
+
 @pytest.mark.parametrize("size", [1000, 100_000, 250_000])
 def test_an_endpoint_that_hangs_does_not_delay_a_queue(size):
     """The endpoint's backlog outgrows the budget at the largest size, and its requests time out and are retried."""
@@ -111,9 +133,9 @@ def test_messages_take_no_memory_while_a_queue_is_full(monkeypatch, protocol, en
         is_full = True
 
         async def send_to_sqs(queue, messages, timeout_s):
-            if is_full and (queue == "full" or messages[0].body != "invalid"):
+            if is_full and (queue == "us-east-1:full" or messages[0].body != "invalid"):
                 raise DeliveryFailed("RESOURCE_EXHAUSTED", retryable=True, is_target_full=True)
-            await send("q" if queue == "full" else queue, messages, timeout_s)
+            await send("q" if queue == "us-east-1:full" else queue, messages, timeout_s)
 
         sns.send_to_sqs = send_to_sqs
         topics = [await sns.create_topic(f"t{number}") for number in range(10)]
@@ -212,7 +234,7 @@ def test_retries_have_one_message_and_do_not_delay_other_queues():
         sizes = []
 
         async def send_to_sqs(queue, messages, timeout_s):
-            if queue != "healthy":
+            if queue != "us-east-1:healthy":
                 sizes.append(len(messages))
                 await asyncio.sleep(timeout_s)
                 raise DeliveryFailed("no response", retryable=True)

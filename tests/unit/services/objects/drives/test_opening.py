@@ -2,10 +2,11 @@ import random
 
 import pytest
 
+from cluster.service.free_space import DiskSection
 from runtime import Runtime
 from runtime.real import EventLoopNet, SystemClock
 from runtime.sim import SeededRandomness, SimDisk
-from services.objects.drives.interface import FragmentName
+from services.objects.drives.interface import DriveFull, FragmentName
 from services.objects.drives.opening import InvalidDriveError, OpenedDrive, last_drive_id, open_drive
 
 NAME = FragmentName(bytes(16), 0)
@@ -13,7 +14,9 @@ NAME = FragmentName(bytes(16), 0)
 
 async def opened(disk: SimDisk, cluster: str = "a", seed: int = 1) -> OpenedDrive:
     randomness = SeededRandomness(random.Random(seed))
-    return await open_drive(Runtime(SystemClock(), randomness, disk, EventLoopNet()), "drives/0", cluster)
+    return await open_drive(
+        Runtime(SystemClock(), randomness, disk, EventLoopNet()), "drives/0", cluster, DiskSection()
+    )
 
 
 async def test_drive_keeps_its_id_and_empty_disk_gets_new_one() -> None:
@@ -84,3 +87,13 @@ async def test_label_with_invalid_id_is_rejected(damaged: bytes) -> None:
     disk.put_file("drives/0/drive.json", disk.content("drives/0/drive.json").replace(original, damaged))
     with pytest.raises(InvalidDriveError, match="cannot be read"):
         await opened(disk)
+
+
+async def test_small_drive_reserves_a_tenth_of_its_disk() -> None:
+    disk = SimDisk(random.Random(1), capacity_bytes=10 << 20)
+    drive = (await opened(disk)).drive
+    shard = bytes(2 << 20)
+    for stripe in range(1, 5):
+        await drive.put(NAME._replace(stripe=stripe), 0, [shard])
+    with pytest.raises(DriveFull):
+        await drive.put(NAME, 0, [bytes(3 << 19)])

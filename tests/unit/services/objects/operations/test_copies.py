@@ -15,6 +15,7 @@ async def storage(s3: S3Client):
         yield opened
 
 
+@pytest.mark.slow
 async def test_files_in_a_bucket(storage) -> None:
     large = b"x" * (RANGE_BYTES + 1)
     await storage.put("data/large", large)

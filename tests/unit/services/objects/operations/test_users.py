@@ -8,6 +8,7 @@ from orrery.main import main
 from tests.unit.services.objects.operations.conftest import run
 
 
+@pytest.mark.slow
 async def test_a_user_gets_a_key_that_works(
     s3: S3Client, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

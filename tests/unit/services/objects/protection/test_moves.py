@@ -5,14 +5,12 @@ import asyncio
 import msgspec
 import pytest
 
-from net.rpc.bulk import BulkResponse
 from net.rpc.response_budget import ResponseBudget
 from runtime.real import SystemRandomness
 from services.objects.data.blobs import BlobStore
-from services.objects.drives import remote
 from services.objects.drives.interface import FragmentName
 from services.objects.metadata.blob_index import FindBlobs, ReplaceBlob
-from services.objects.protection.comparison import ORPHAN_AGE_MS, find_unreferenced_fragments
+from services.objects.protection.comparison import ORPHAN_AGE_MS
 from services.objects.protection.repairs import RepairQueue
 from services.objects.records import Blob, BlobIndexEntry, DriveState
 from tests.unit.services.objects.protection.small_store import CONTENT, DEFAULT_REDUNDANCY, SmallStore
@@ -138,18 +136,6 @@ async def test_fragments_that_the_collector_missed_are_deleted_without_a_rewrite
     store.clock.now_s += 2 * ORPHAN_AGE_MS / 1000
     await store.run_repairs()
     assert (store.drives[1].shards, await store.blob("k")) == ({}, known.blob)
-
-
-async def test_a_late_mover_of_an_older_release_cannot_delete_committed_fragments(store):
-    name = FragmentName((await store.blob("k")).id, 0)
-    stray = FragmentName(bytes(16), 0)
-    await store.drives[1].put(stray, 0, [b"x"])
-    handlers = remote.drive_handlers(
-        store.drives, {}, None, lambda *asked: find_unreferenced_fragments(store.metadata, *asked)
-    )
-    request = remote._HEAD.pack(1, bytes(16), 0, 0, 0, -1), memoryview(remote._pack_fragment_names([name, stray])[0])
-    assert await handlers[remote.DELETE](*request) == BulkResponse(payload=())
-    assert list(store.drives[1].shards) == [name]
 
 
 def test_blob_records_are_compatible_with_release_0_3():

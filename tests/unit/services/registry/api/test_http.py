@@ -1,5 +1,7 @@
 import asyncio
 
+import pytest
+
 from net.http import HttpServer
 from net.http.address import split_address
 from runtime.real import EventLoopNet
@@ -17,6 +19,7 @@ async def test_top_level_routes() -> None:
     assert answer.headers["x-content-type-options"] == "nosniff"
 
 
+@pytest.mark.slow
 async def test_client_disconnect_frees_its_waiter_slot() -> None:
     registry = Registry()
     server = HttpServer(EventLoopNet(), registry.clock, "127.0.0.1:0", registry.consul, http_limits(10))

@@ -7,7 +7,6 @@ import pytest
 
 from cluster.users.authenticator import Authenticator
 from cluster.users.records import Grant
-from net.http import Headers, Request
 from runtime.real import SystemClock
 from tests.unit.cluster.pipeline.standalone import Recorder
 from tests.unit.cluster.users.local_users import LocalUsers
@@ -90,10 +89,3 @@ async def test_a_cancelled_blocking_query_is_finished(users) -> None:
     query.cancel()
     await asyncio.wait([query])
     assert users.recorder.summary() == [("Catalog.Services", [], "cancelled", "")]
-
-
-@pytest.mark.parametrize(("method", "status"), [("POST", 401), ("PUT", 403)])
-async def test_only_an_unsupported_method_without_credentials_gets_a_challenge(users, method, status) -> None:
-    response = await users.registry.consul(Request(method, "/v1/agent/service/register", Headers([]), b"", "1.1"))
-    assert (response.status, "www-authenticate" in dict(response.headers)) == (status, status == 401)
-    assert users.recorder.requests[0].outcome == "denied"

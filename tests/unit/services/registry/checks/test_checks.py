@@ -6,6 +6,8 @@ The catalog, the registrar and the check logic are real. kv, membership and the 
 import asyncio
 import itertools
 
+import pytest
+
 from services.registry.checks.options import CheckOptions
 from services.registry.checks.preservation import FailureBudget
 from services.registry.checks.results import DEFAULT_DAMPING
@@ -488,6 +490,7 @@ def test_mass_failure_triggers_self_preservation_until_recovery() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_lasting_mass_failure_is_applied_after_window() -> None:
     async def scenario(registry: SimRegistry) -> None:
         checks = registry.start(options=SMALL)
@@ -536,6 +539,7 @@ def test_error_responses_bypass_self_preservation() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_self_preservation_suspends_deregistration() -> None:
     async def scenario(registry: SimRegistry) -> None:
         checks = registry.start(options=SMALL)

@@ -40,6 +40,7 @@ def test_response_preserves_question_case() -> None:
     assert str(response.answer[0].name) == "WeB.sErVicE.coNSul."
 
 
+@pytest.mark.slow
 def test_answer_order_is_randomized() -> None:
     book = harness_with(5)
     first = Counter(texts(book.query("web.service.consul"))[0] for _ in range(500))
@@ -47,6 +48,7 @@ def test_answer_order_is_randomized() -> None:
     assert min(first.values()) > 50
 
 
+@pytest.mark.slow
 def test_the_first_address_follows_the_weights() -> None:
     book = DnsHarness()
     book.add_node("n1", "10.0.0.1")
@@ -111,6 +113,7 @@ def test_truncation_can_be_switched_off() -> None:
     assert not is_truncated(response)
 
 
+@pytest.mark.slow
 def test_tcp_response_fills_maximum_message_size() -> None:
     book = harness_with(5000)
     query = dns.message.make_query("web.service.consul", "SRV")

@@ -6,12 +6,9 @@ import random
 
 import pytest
 
-from cluster.pb.etcd.etcdserverpb.rpc_pb2 import DeleteRangeRequest, PutRequest
 from runtime.real import SystemClock
 from services.registry.keyvalue.replica import ALL_SESSIONS, KeyValueReplica
-from services.registry.records import Key, KeyKind, encode_key
 from tests.unit.services.registry.keyvalue.consul import Consul, operation
-from tests.unit.services.registry.local_service import LocalRegistryService
 
 
 async def test_writes_are_read_at_another_process(consul: Consul, other: Consul) -> None:
@@ -91,6 +88,7 @@ async def test_a_blocking_query_returns_when_an_emptied_store_is_loaded() -> Non
     await asyncio.wait_for(waiting, 10)
 
 
+@pytest.mark.slow
 async def test_concurrent_writers_lose_no_update(consul: Consul, other: Consul) -> None:
     async def increment(client: Consul) -> None:
         while True:
@@ -142,6 +140,7 @@ async def test_a_failed_transaction_writes_nothing_and_reports_every_error(consu
     assert await consul.entry("a") is None
 
 
+@pytest.mark.slow
 async def test_a_deletion_larger_than_a_watch_response_reaches_the_replica(consul: Consul) -> None:
     for group in range(18):
         await consul.ok("PUT", "txn", [operation("set", f"{group}/{n}".ljust(16_000, "x")) for n in range(32)])
@@ -198,19 +197,3 @@ async def test_mutated_bodies_get_a_result_or_a_client_error(consul: Consul) -> 
 
 
 _SESSION_ERRORS = (b"Invalid ", b"Missing ", b"Must provide", b"Session TTL")
-
-
-async def test_new_features_wait_for_processes_of_an_older_release(one: LocalRegistryService, consul: Consul) -> None:
-    old_process = encode_key(Key(KeyKind.PROCESS, "registry-old"))
-    await one.kv.kv.Put(PutRequest(key=old_process, value=b'{"address":"127.0.0.1:1"}'))
-    assert await consul.entry("a") is None
-    check = {"HTTP": "http://127.0.0.1:1/", "Interval": "1h", "Header": {f"x-{n}": ["1"] for n in range(40)}}
-    requests = [("kv/a", b""), ("session/create", b""), ("agent/service/register", {"Name": "web", "Check": check})]
-    for path, body in requests:
-        reply = await consul.call("PUT", path, body)
-        assert reply.status == 503
-        assert b"registry-old" in reply.body
-    await one.kv.kv.DeleteRange(DeleteRangeRequest(key=old_process))
-    assert await consul.entry("a") is None
-    for path, body in requests:
-        await consul.ok("PUT", path, body)

@@ -55,6 +55,7 @@ def uses_custom_buckets(evaluation: Evaluation) -> bool:
     )
 
 
+@pytest.mark.slow
 async def test_evaluations(capsys: pytest.CaptureFixture[str]) -> None:
     directory = data_directory()
     counts = Counter[str]()

@@ -225,6 +225,7 @@ async def test_the_templates_of_a_rule_share_a_budget(monkeypatch, template):
     assert (alerts, ["templates of the rule take more than" in each for each in errors]) == (0, [True])
 
 
+@pytest.mark.slow
 async def test_ordinary_templates_fit_the_budget_with_the_most_alerts():
     template = '{{ $labels }} {{ reReplaceAll ":.*" "" $labels.n }} {{ query "x" | first | value | humanize }}'
     assert await evaluate_annotation(template * 5, 1000) == (1000, [])

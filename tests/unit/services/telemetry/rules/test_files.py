@@ -9,7 +9,7 @@ import pytest
 from runtime.config import ConfigError
 from services.telemetry.rules.catalog import RuleCatalog
 from services.telemetry.rules.config import RulesSection
-from services.telemetry.rules.files import RuleFileError, is_basic_file, parse_rule_file
+from services.telemetry.rules.files import RuleFileError, parse_rule_file
 
 HEAD = "groups:\n- name: g\n  rules:\n"
 ALERT = HEAD + "  - alert: A\n    expr: up\n"
@@ -114,8 +114,5 @@ async def test_configured_files(tmp_path):
 async def test_a_prometheus_rule_resource_has_the_groups_of_its_spec():
     head = "apiVersion: monitoring.coreos.com/v1\nkind: PrometheusRule\nmetadata: {name: a}\nspec:\n"
     resource = head + textwrap.indent(ALERT, "  ")
-    extended = ALERT + "    labels: {a: '{{ if 1 }}b{{ end }}'}\n"
-    for text in (ALERT, resource, extended):
-        groups = await parse_rule_file("f", text, 1000)
-        assert [len(group.rules) for group in groups] == [1]
-        assert is_basic_file(text, groups) == (text == ALERT)
+    groups = await parse_rule_file("f", resource, 1000)
+    assert [len(group.rules) for group in groups] == [1]

@@ -13,7 +13,7 @@ from services.telemetry.rules.templates import Environment, Template
 LABELS = {"node": "kv-1", "size": "2048"}
 VALUES = (0.0, 1.0, -1.5, 0.1234567, 0.00001234, 59.99, 3725.0, 123456.0, 1e6, 1234567.0, 1435065584.128, -90061.0)
 OTHER = [Sample((("__name__", "y"), ("host", host)), value) for host, value in (("b.example:80", 2.0), ("a:81", 1.0))]
-BASIC = {
+TEXTS = {
     "{{ $value }} {{.Value}} {{ $labels.node }}{{ $labels.missing }} {{ .Labels.node | toUpper }} {{ $labels }}": (
         "1.234567e+06 1.234567e+06 kv-1 KV-1 map[node:kv-1 size:2048]"
     ),
@@ -27,9 +27,6 @@ BASIC = {
     'a {{- /* comment */ -}} b {{- index $labels "node" -}} c {{ printf `%s/%g` (humanize $value) $value }}': (
         "abkv-1c 1.235M/1.234567e+06"
     ),
-}
-"""The templates that release 0.4 accepts, with their texts for the value 1234567."""
-EXTENDED = {
     "a {{ with $labels.zone -}} in {{ . }} {{- else -}} none {{- end }} {{ with .Labels }}{{ .node }}{{ end }}": (
         "a none kv-1"
     ),
@@ -69,10 +66,9 @@ async def expand(source, value=1234567.0):
     return await Template(source).expand(Sample(tuple(LABELS.items()), value), Environment(query, 0, "http://o.test"))
 
 
-@pytest.mark.parametrize(("source", "text"), [*BASIC.items(), *EXTENDED.items()])
+@pytest.mark.parametrize(("source", "text"), TEXTS.items())
 async def test_expansion(source, text):
     assert await expand(source) == text
-    assert Template(source).is_basic == (source in BASIC)
 
 
 async def test_external_url():
@@ -81,7 +77,7 @@ async def test_external_url():
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
 async def test_expansion_matches_promtool(tmp_path):
-    annotations = {f"a{number}": source for number, source in enumerate(BASIC | EXTENDED)}
+    annotations = {f"a{number}": source for number, source in enumerate(TEXTS)}
     rules = [{"alert": "A", "expr": "x + 0", "annotations": annotations}]
     others = [{"series": f'y{{host="{dict(labels)["host"]}"}}', "values": repr(value)} for labels, value in OTHER]
     tests = []
@@ -163,11 +159,6 @@ async def test_random_templates_are_rejected_or_expand():
             (await expand(source, value)).encode()
         expanded += 1
     assert expanded > 150
-
-
-@pytest.mark.parametrize("number", [".5", "1.", "1E5", "1.e5", "1", "-1.5", "+1e-5"])
-def test_only_the_numbers_of_release_0_4_are_basic(number):
-    assert Template(f"{{{{ humanize {number} }}}}").is_basic == (number in ("1", "-1.5", "+1e-5"))
 
 
 async def test_the_arguments_of_one_call_are_limited():

@@ -39,8 +39,6 @@ class Site:
         self.has_registry = True
         self.processes: list[tuple[str, str, str]] = []
         self.requested: list[str] = []
-        self.selects_labels = True
-        """False for a registry that rejects the parameter `label`."""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         target = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
@@ -53,7 +51,6 @@ class Site:
             selected = query.get("label")
             found = [(name, meta) for name, meta in self.instances.items() if not port or port in meta]
             body = json.dumps([self._group(name, meta, selected) for name, meta in found]).encode()
-            status = 400 if selected and not self.selects_labels else 200
         status, body = (500, b"") if body is None else (status, body)
         location = self.redirects.get(target[1:], "").encode()
         head = b"307 X\r\nlocation: %s" % location if location else b"%d X" % status
@@ -195,10 +192,9 @@ async def test_oversized_list_of_instances_is_used_in_part_and_reported(
     monitor = site.monitor_jobs()
     scraper = site.scraper()
     site.instances = {"known": {}}
-    site.selects_labels = False
     await site.run_round(scraper)
     assert not monitor.notices()
-    large = {"text": '{"targets":' * 500}
+    large = {"metrics_path": '{"targets":' * 500}
     site.instances = {"new": {}, "large": large, "known": {}, "kv": {"admin": site.address}}
     await site.run_round(scraper)
     assert (await site.targets()).keys() == {"new", "known", "kv"}

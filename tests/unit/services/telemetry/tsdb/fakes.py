@@ -42,12 +42,7 @@ class LocalStore(TimeSeriesStore):
             reject_reason=lambda: self.disk_error,
             registry=CollectorRegistry(),
             drops=DropCounters(self, CollectorRegistry()),
-            supports=self._has_feature,
         )
-        self.missing_features: set[str] = set()
-
-    async def _has_feature(self, feature: str) -> bool:
-        return feature not in self.missing_features
 
     def dropped(self) -> dict[tuple[str, str], int]:
         """Returns the number of dropped items by kind and reason."""

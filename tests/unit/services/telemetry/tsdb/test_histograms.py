@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 import zstandard
 
-from services.telemetry.features import HISTOGRAMS, STREAMS
 from services.telemetry.histogram import BUCKETS_MAX, to_references
 from services.telemetry.promql import Engine
 from services.telemetry.series import Exemplar, Matcher
@@ -238,20 +237,3 @@ async def test_exemplar_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         )
         monkeypatch.setattr(exemplars, "QUERY_EXEMPLARS_MAX", 1)
         assert not (await store.select_exemplars([[Matcher("__name__", "=", "c")]], 0, NOW_MS))[1]
-
-
-async def test_nothing_new_is_replicated_while_a_member_has_an_older_release() -> None:
-    payload = export(observed([3], 0), {"name": "c", "sum": points(as_int=1, exemplars=[TRACE])})
-    async with local_store() as store:
-        store.missing_features = {HISTOGRAMS}
-        assert await store.ingest_otlp(payload) == (1, writer.UPGRADE_IN_PROGRESS[1])
-        assert await store.read() == {series("c"): [1]}
-        assert store.state.histograms.totals == store.state.exemplars.totals == queues.QueueTotals()
-        assert store.dropped() == {("samples", "upgrade_in_progress"): 1, ("exemplars", "upgrade_in_progress"): 1}
-
-
-async def test_a_delta_is_not_stored_as_a_total_before_deltas_have_ids() -> None:
-    async with local_store() as store:
-        store.missing_features = {STREAMS}
-        assert (await store.ingest_otlp(export(observed([3], 0, 0, DELTA))))[0] == 1
-        assert await store.read() == {}

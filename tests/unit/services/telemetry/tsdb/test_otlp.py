@@ -162,6 +162,7 @@ async def test_invalid_points_are_rejected_and_the_rest_are_kept() -> None:
         assert await store.read() == {series("valid"): [0]}
 
 
+@pytest.mark.slow
 async def test_mutated_requests_raise_only_decode_errors() -> None:
     pick = random.Random(1)
     accepted = 0

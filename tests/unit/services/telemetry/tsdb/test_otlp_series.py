@@ -41,7 +41,7 @@ def random_request(rng: random.Random) -> bytes:
 
 
 async def convert(translator: PointTranslator, request: bytes) -> object:
-    converter = OtlpConverter(translator, range(2**62), has_delta_ids=True)
+    converter = OtlpConverter(translator, range(2**62))
     batch = await converter.convert(request)
     return batch.labels, batch.values.tobytes(), converter.groups
 
@@ -88,7 +88,7 @@ def test_estimate_covers_the_memory_of_the_cache(attribute_count: int) -> None:
 
 async def test_the_buckets_of_a_point_share_their_name() -> None:
     histogram = points(count=0, explicit_bounds=range(10), bucket_counts=[0] * 11)
-    converter = OtlpConverter(PointTranslator(), range(2**62), has_delta_ids=True)
+    converter = OtlpConverter(PointTranslator(), range(2**62))
     batch = await converter.convert(export({"name": "h" * 3000, "histogram": histogram}))
     assert len({id(dict(labels)["__name__"]) for labels in batch.labels}) == 2
 
@@ -104,7 +104,7 @@ async def test_the_labels_of_a_point_are_not_sorted_for_each_bucket(monkeypatch)
     monkeypatch.setattr(otlp_series, "make_labels", counting_make_labels)
     labels = {f"{prefix}{each}": "v" for prefix in "Aaz" for each in range(10)}
     histogram = points(count=0, attributes=attributes(labels), explicit_bounds=range(99), bucket_counts=[0] * 100)
-    converter = OtlpConverter(PointTranslator(), range(2**62), has_delta_ids=True)
+    converter = OtlpConverter(PointTranslator(), range(2**62))
     batch = await converter.convert(export({"name": "h", "histogram": histogram}))
     assert batch.labels[1:] == [series("h_bucket", le=str(bound), **labels) for bound in (*range(99), "+Inf")]
     assert sum(sizes) < 2 * len(batch.labels)

@@ -2,19 +2,23 @@
 
 import asyncio
 import random
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 
-from services.telemetry.features import STREAMS
 from services.telemetry.promql.limits import LOOKBACK_MS
 from services.telemetry.series import STALE_BITS, Matcher
+from services.telemetry.tsdb import writer
 from services.telemetry.tsdb.commands import AppendSamples, DeleteBlocks
 from services.telemetry.tsdb.deltas import RECENT_MS
-from services.telemetry.tsdb.otlp_streams import IDLE_MS
-from tests.unit.services.telemetry.tsdb.fakes import NOW_MS, LocalStore, local_store, series
+from services.telemetry.tsdb.otlp import OtlpConverter
+from services.telemetry.tsdb.otlp_streams import IDLE_MS, StreamAssigner
+from tests.unit.services.telemetry.tsdb.fakes import NOW_MS, local_store, series
 from tests.unit.services.telemetry.tsdb.test_otlp import DELTA, attributes, delta, export, points
 
 SHOP = {"service.name": "shop", "service.instance.id": "1"}
@@ -38,10 +42,6 @@ def from_version(version: str, metric: Any) -> bytes:
 
 def cumulative(value: int, offset_ms: int, start_ms: int) -> Any:
     return {"name": "c", "sum": points(offset_ms, as_int=value, start_time_unix_nano=(NOW_MS + start_ms) * 10**6)}
-
-
-def set_upgraded(store: LocalStore, is_upgraded: bool) -> None:
-    store.missing_features = set() if is_upgraded else {STREAMS}
 
 
 @pytest.mark.parametrize("gap_ms", [0, 7])
@@ -153,19 +153,24 @@ async def test_one_request_claims_no_more_series_than_the_limits_allow(limit: st
         assert len(store.state.owners) == 2
 
 
-async def test_during_an_upgrade_streams_are_separated_without_stored_owners() -> None:
-    async with local_store() as store:
-        set_upgraded(store, False)
-        assert await store.ingest_otlp(from_libraries(a=gauge(3), b=gauge(7))) == STORED
-        assert await store.read() == {series("g"): [3], series("g", otel_stream="b"): [7]}
-        assert not store.state.owners
+@contextmanager
+def older_release() -> Iterator[None]:
+    """Stores what release 0.4 stored: series without owners, and deltas without IDs."""
+    convert = OtlpConverter.convert
+
+    async def convert_without_ids(converter: OtlpConverter, payload: bytes) -> writer.SampleBatch:
+        batch = await convert(converter, payload)
+        return batch._replace(increment_ids=None)
+
+    with patch.object(OtlpConverter, "convert", convert_without_ids), patch.object(StreamAssigner, "assign"):
+        yield
 
 
 async def test_an_upgrade_adds_no_series() -> None:
     async with local_store(active_series_max=2) as store:
-        for offset_ms, is_upgraded in ((0, False), (10, True)):
-            set_upgraded(store, is_upgraded)
-            assert await store.ingest_otlp(from_libraries(a=gauge(3, offset_ms), b=delta(offset_ms, 5))) == STORED
+        with older_release():
+            assert await store.ingest_otlp(from_libraries(a=gauge(3, 0), b=delta(0, 5))) == STORED
+        assert await store.ingest_otlp(from_libraries(a=gauge(3, 10), b=delta(10, 5))) == STORED
         assert await store.read() == {series("g"): [3, 3], series("c"): [5, 10]}
 
 
@@ -194,9 +199,8 @@ async def test_a_stream_with_a_reserved_attribute_leaves_its_sibling_unchanged()
 
 async def test_a_stream_with_a_reserved_attribute_continues_its_series_of_an_older_release() -> None:
     async with local_store() as store:
-        set_upgraded(store, False)
-        await store.ingest_otlp(export(delta(0, 5), resource=SHOP))  # An older release drops the attribute.
-        set_upgraded(store, True)
+        with older_release():
+            await store.ingest_otlp(export(delta(0, 5), resource=SHOP))  # It drops the attribute.
         for offset_ms in (10, 10, 20):
             assert await store.ingest_otlp(export(delta_with_job(offset_ms, 5), resource=SHOP)) == STORED
         (old,) = (await store.read_bits([Matcher("exported_job", "=", "")])).values()
@@ -243,10 +247,8 @@ async def test_concurrent_deltas_of_one_series_are_added_once() -> None:
             assert (await store.read())[series("c")][-1] == 255
 
 
-@pytest.mark.parametrize("is_upgraded", [True, False])
-async def test_many_equal_deltas_in_a_request_are_all_added(is_upgraded: bool) -> None:
+async def test_many_equal_deltas_in_a_request_are_all_added() -> None:
     async with local_store() as store:
-        set_upgraded(store, is_upgraded)
         for _ in range(2):
             assert await store.ingest_otlp(export(*[delta(0, 1)] * 300)) == STORED
         assert (await store.read())[series("c")][-1] == 300
@@ -326,8 +328,8 @@ async def test_deltas_without_ids_apply_as_in_older_releases() -> None:
             (True, delta(5, 2), 0),
             (True, delta(6, 16), 0),
         ):
-            set_upgraded(store, is_upgraded)
-            assert (await store.ingest_otlp(export(metric)))[0] == rejected
+            with nullcontext() if is_upgraded else older_release():
+                assert (await store.ingest_otlp(export(metric)))[0] == rejected
         assert await store.read() == {series("c"): [1, 3, 19]}
 
 

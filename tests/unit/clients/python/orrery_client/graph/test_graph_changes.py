@@ -201,6 +201,7 @@ async def test_a_lost_response_is_resolved_or_reported(kv, graph, monkeypatch):
     assert await graph.node("a") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_every_revision_of_concurrent_changes_is_consistent(kv, monkeypatch, seed):
     async def delay_and_check(commit):

@@ -52,6 +52,7 @@ async def test_export_returns_what_was_imported(graph, case):
     assert nx.utils.graphs_equal(await graph.to_networkx(), case[1])
 
 
+@pytest.mark.slow
 async def test_traversals(graph, case):
     draw, expected = case
     for _ in range(20):

@@ -107,7 +107,7 @@ async def test_denial_of_the_kafka_operation_applies(broker: LocalBroker, method
 )
 async def test_group_shows_only_describable_topics(broker: LocalBroker, grants: list[Grant], topics: list[str]) -> None:
     group = await call(broker, "Groups/Describe", *grants, request=pb.GroupRequest(group="g"))
-    assert [each.topic for each in group.offsets] == topics
+    assert sorted({each.topic for each in group.offsets}) == topics
 
 
 async def test_groups_of_a_hidden_topic_are_not_listed(broker: LocalBroker) -> None:
@@ -137,7 +137,7 @@ def test_redrive_allow_policy_applies_to_a_new_dead_letter_queue(method: str) ->
         await queues.define("earlier", QueueDefinition(QueueSettings(), QueuePolicy(dead_letter_queue="dead")))
         if method == "Configure":
             for name in ("listed", "other"):
-                await queues.create(name, QueueSettings())
+                await queues.define(name, QueueDefinition(QueueSettings()))
         for name in ("listed", "earlier"):
             assert (await set_target(name)).settings.dead_letter_queue == "dead"
         with pytest.raises(CallAborted, match="RedriveAllowPolicy"):

@@ -32,7 +32,7 @@ async def start_move(broker, queues, grants, destination=""):
 
 async def create_dead_letter(queues):
     """Creates the queue `dead`, with one message that the queue `source` has dead-lettered."""
-    await queues.create("dead", QueueSettings())
+    await queues.define("dead", QueueDefinition(QueueSettings()))
     await queues.define("source", WITH_DEAD_LETTER_QUEUE)
     await queues.send("source", [KafkaRecord(None, b"x", 1)], [])
     await queues.receive("source", 1, lease_ms=1000)

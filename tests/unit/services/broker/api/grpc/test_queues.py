@@ -37,6 +37,17 @@ async def test_consumer_receives_and_acknowledges_all_messages(served: QueueServ
     assert (now.ready, now.leased, now.dead) == (0, 0, 0)
 
 
+async def test_deliveries_are_limited_by_default_only_with_a_dead_letter_queue(served: QueueServer) -> None:
+    async def create(name: str, settings: pb.QueueSettings) -> int:
+        queue = await served.queues.stub.Create(pb.CreateQueueRequest(queue=name, settings=settings))
+        return queue.settings.deliveries_max
+
+    assert await create("plain", pb.QueueSettings()) == 0
+    assert await create("source", pb.QueueSettings(dead_letter_queue="plain")) == 10
+    assert await create("limited", pb.QueueSettings(deliveries_max=10)) == 10
+    assert await create("limited", pb.QueueSettings()) == 10
+
+
 async def test_message_of_maximum_size_is_accepted(served: QueueServer) -> None:
     await served.jobs.send(bytes(MESSAGE_BYTES_MAX))
     async with served.jobs.receive() as messages:

@@ -44,6 +44,7 @@ async def search_all(broker, **fields):
             return records
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("search_s", [0, 10])
 @pytest.mark.parametrize("newest_first", [False, True])
 async def test_pages_have_each_match_once_and_in_order(broker, monkeypatch, newest_first, search_s):

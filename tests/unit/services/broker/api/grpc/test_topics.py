@@ -208,11 +208,12 @@ async def test_describe_group_reports_lag(
     groups: GroupsAsyncStub = GroupsStub(channel)
     assert list((await groups.List(pb.ListGroupsRequest())).groups) == ["g"]
     group = await groups.Describe(pb.GroupRequest(group="g"))
-    assert [(each.topic, each.partition, each.offset, each.lag) for each in group.offsets] == [("t", 0, 2, 3)]
+    lags = [(each.topic, each.partition, each.offset, each.lag) for each in group.offsets]
+    assert lags == [("t", 0, 2, 3), ("t", 1, -1, 0), ("t", 2, -1, 0)]
     assert group.state == "Empty"
 
 
-async def test_lag_includes_assigned_partitions_without_a_committed_offset() -> None:
+async def test_lag_includes_partitions_without_a_committed_offset() -> None:
     async with running_coordinator() as served:
         member = await served.join_and_sync()
         for number in (0, 0, 0, 1, 1, 2):
@@ -221,7 +222,8 @@ async def test_lag_includes_assigned_partitions_without_a_committed_offset() -> 
         servicer = GroupServicer(served.node, served.coordinator)
         request = pb.GroupRequest(group="g")
         group = await servicer.Describe(request, context_of(READ))
-        assert [(each.partition, each.offset, each.lag) for each in group.offsets] == [(0, 2, 1), (1, -1, 2)]
+        lags = [(each.partition, each.offset, each.lag) for each in group.offsets]
+        assert lags == [(0, 2, 1), (1, -1, 2), (2, -1, 1)]
         assert not (await servicer.Describe(request, context_of(READ.for_name(b"g")))).offsets
 
 

@@ -5,6 +5,7 @@ import json
 
 from msgspec.structs import replace
 
+from cluster.aws.regions import Regions
 from tests.unit.services.broker.api.sqs.test_handler import connected
 from tests.unit.services.broker.local_broker import run_simulated
 
@@ -21,9 +22,10 @@ async def attributes(client, name):
     return (await client.call("GetQueueAttributes", QueueUrl=name, AttributeNames=["All"]))[1]["Attributes"]
 
 
-def test_a_queue_has_the_region_of_its_creation_wherever_it_is_named():
+def test_with_shared_regions_a_queue_has_the_region_of_its_creation_wherever_it_is_named():
     async def main():
         async with connected() as client:
+            client.queues.regions = Regions(is_shared=True)
             source = arn("eu-west-1", "source")
             dead = arn("eu-west-2", "dead")
             await client.call("CreateQueue", "eu-west-2", QueueName="dead")
@@ -54,6 +56,7 @@ def test_a_queue_has_the_region_of_its_creation_wherever_it_is_named():
 def test_an_application_declares_its_queues_of_release_0_4_again():
     async def main():
         async with connected() as client:
+            client.queues.regions = Regions(is_shared=True)
             old = arn("us-east-1", "jobs")
             new = arn("eu-west-1", "jobs")
             await client.call("CreateQueue", QueueName="q", Attributes=redrive(old))

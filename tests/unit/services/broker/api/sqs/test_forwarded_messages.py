@@ -6,11 +6,9 @@ from base64 import b64encode
 import pytest
 
 from cluster.delivery import DeliveryFailed, QueueTarget, SqsMessage, TargetSender
-from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from runtime import Runtime
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from runtime.sim import SimDisk
-from services.broker.api.grpc.queues import QueueServicer
 from services.broker.queues.service import QueueService
 from tests.unit.services.broker.api.sqs.test_handler import Client
 from tests.unit.services.broker.queue_server import serving_queues
@@ -130,23 +128,6 @@ async def test_a_missing_queue_is_reported(deliveries):
     with pytest.raises(DeliveryFailed) as failure:
         await deliveries.send("absent", SqsMessage("a", {}))
     assert failure.value.is_target_missing
-
-
-@pytest.fixture
-def old_broker(monkeypatch):
-    send = QueueServicer.Send
-
-    async def send_known_fields(servicer, request, context):
-        return await send(servicer, pb.SendRequest(queue=request.queue, messages=request.messages), context)
-
-    monkeypatch.setattr(QueueServicer, "Send", send_known_fields)
-
-
-async def test_a_broker_without_sqs_messages_stores_nothing_and_is_retried(old_broker, deliveries):
-    with pytest.raises(DeliveryFailed, match="upgraded") as failure:
-        await deliveries.send("jobs", SqsMessage("a", ATTRIBUTES))
-    assert failure.value.retryable
-    assert await deliveries.receive("jobs") == []
 
 
 async def test_a_message_id_replaces_the_deduplication_id_except_for_receivers(deliveries):

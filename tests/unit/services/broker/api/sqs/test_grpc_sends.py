@@ -1,5 +1,7 @@
 """Messages that the gRPC API sends with the rules of SendMessage."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
@@ -24,7 +26,10 @@ def test_groups_and_deduplication_depend_on_the_queue_type(name, attributes, cou
             servicer = QueueServicer(queues, broker.node)
             await client.call("CreateQueue", QueueName=name, Attributes=attributes)
             messages = [pb.OutgoingMessage(body=b"same", group="g", deduplication_id=each) for each in "abcc"]
-            await servicer.Send(pb.SendRequest(queue=name, messages=messages, sqs_rules=True), None)
+            await servicer.Send(
+                pb.SendRequest(queue=name, messages=messages, sqs_rules=True),
+                SimpleNamespace(invocation_metadata=tuple),
+            )
             statistics = (await queues.get_queue(name)).statistics(0)
             assert (statistics.ready + statistics.behind, statistics.ready) == (count, 1 if attributes else count)
             _, received = await client.call("ReceiveMessage", QueueUrl=name, AttributeNames=["All"])

@@ -5,6 +5,7 @@ import json
 import random
 from contextlib import asynccontextmanager
 from functools import partial
+from types import SimpleNamespace
 from urllib.parse import urlencode
 
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
@@ -280,19 +281,27 @@ def test_metrics_count_requests_and_errors_by_operation():
     run_simulated(main)
 
 
-def test_a_repeated_receive_attempt_neither_loses_nor_reorders_messages():
+def test_a_repeated_receive_attempt_returns_the_same_messages_until_they_change():
     async def main():
         async with connected() as client:
             attributes = {"FifoQueue": "true", "ContentBasedDeduplication": "true", "VisibilityTimeout": "5"}
             await client.call("CreateQueue", QueueName="q.fifo", Attributes=attributes)
             for body in "ab":
                 await client.call("SendMessage", QueueUrl="q.fifo", MessageBody=body, MessageGroupId="g")
-            attempts = []
-            for wait_s in (0, 0, 20):
-                request = {"QueueUrl": "q.fifo", "ReceiveRequestAttemptId": "same", "WaitTimeSeconds": wait_s}
-                _, response = await client.call("ReceiveMessage", **request)
-                attempts.append([each["Body"] for each in response.get("Messages", [])])
-            assert attempts == [["a"], [], ["a"]]
+            call = partial(client.call, QueueUrl="q.fifo")
+
+            async def receive(attempt_id):
+                _, response = await call("ReceiveMessage", ReceiveRequestAttemptId=attempt_id)
+                return [(each["Body"], each["ReceiptHandle"]) for each in response.get("Messages", [])]
+
+            [(_, receipt)] = await receive("same")
+            for _ in range(3):  # Each repetition restarts the visibility timeout.
+                await asyncio.sleep(3)
+                assert (await receive("same"), await receive("other")) == ([("a", receipt)], [])
+            await call("ChangeMessageVisibility", ReceiptHandle=receipt, VisibilityTimeout=60)
+            assert await receive("same") == []
+            await call("DeleteMessage", ReceiptHandle=receipt)
+            assert [body for body, _ in await receive("same")] == ["b"]
 
     run_simulated(main)
 
@@ -309,7 +318,11 @@ def test_grpc_sends_use_the_delay_and_deduplication_of_the_queue():
             await client.call("SendMessage", QueueUrl="q.fifo", MessageBody="same", MessageGroupId="a")
             messages = [pb.OutgoingMessage(body=b"same", group=group) for group in "abb"]
             messages.append(pb.OutgoingMessage(body=b"same", group="c", deduplication_id="explicit"))
-            ids = (await servicer.Send(pb.SendRequest(queue="q.fifo", messages=messages), None)).ids
+            ids = (
+                await servicer.Send(
+                    pb.SendRequest(queue="q.fifo", messages=messages), SimpleNamespace(invocation_metadata=tuple)
+                )
+            ).ids
             assert ids[0] < ids[1] == ids[2] < ids[3]
             statistics = (await queues.get_queue("q.fifo")).statistics(0)
             assert (statistics.ready, statistics.delayed, statistics.behind) == (0, 3, 0)

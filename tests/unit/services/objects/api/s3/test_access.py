@@ -1,6 +1,5 @@
 """Tests access control through the S3 API: ACLs, policies, ownership and Block Public Access."""
 
-import asyncio
 import json
 from typing import Any
 
@@ -83,9 +82,7 @@ async def test_bucket_policy_allows_and_denies(ann: S3Client, bob: S3Client, nob
     assert (await bob("GET", "/anns/a")).status == 403
 
 
-async def test_null_condition_in_uppercase_requires_upgraded_members(
-    handler: S3Handler, ann: S3Client, bucket: str
-) -> None:
+async def test_a_null_condition_may_be_in_uppercase(ann: S3Client, bucket: str) -> None:
     def denial(value: object) -> bytes:
         return policy("s3:PutObject", "anns/*", Effect="Deny", Condition={"Null": {"s3:x-amz-acl": value}})
 
@@ -93,10 +90,6 @@ async def test_null_condition_in_uppercase_requires_upgraded_members(
     assert (await ann("GET", "/anns?policy")).body == denial("True")
     assert (await ann("PUT", "/anns/b")).code == "AccessDenied"
     assert (await ann("PUT", "/anns/b", x_amz_acl="private")).status == 200
-
-    handler._store = handler._store._replace(supports=lambda _: asyncio.sleep(0, False))
-    assert (await ann("PUT", "/anns?policy", denial("False"))).code == "MalformedPolicy"
-    assert (await ann("GET", "/anns?policy")).body == denial("True")
     for value in ("true", True):
         assert (await ann("PUT", "/anns?policy", denial(value))).status == 204
 

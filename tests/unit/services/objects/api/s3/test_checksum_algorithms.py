@@ -6,10 +6,9 @@ from hashlib import md5
 import pytest
 from botocore import httpchecksum
 
-from services.objects.checksums import ADDED_IN_2026
 from services.objects.metadata import uploads
 
-ALGORITHMS = sorted(ADDED_IN_2026)
+ALGORITHMS = ["MD5", "SHA512", "XXHASH128", "XXHASH3", "XXHASH64"]
 
 
 def digest(algorithm, data):

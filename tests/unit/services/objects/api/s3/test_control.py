@@ -105,12 +105,6 @@ async def test_policies_apply(s3, ann, nobody):
     assert await tag_keys(ann) == ["a"]
 
 
-async def test_changes_wait_for_older_members(s3, handler):
-    handler._store = handler._store._replace(supports=lambda _: asyncio.sleep(0, False))
-    assert await error_code(s3, "POST", TARGET, request_body("a")) == "MethodNotAllowed"
-    assert await tag_keys(s3) == []
-
-
 @pytest.mark.parametrize(("target", "host"), [(TARGET, "000000000000.127.0.0.1:1"), ("/bkt?location", "localhost")])
 async def test_a_target_can_be_in_absolute_form(s3, target, host):
     headers = ACCOUNT | {"host": host}

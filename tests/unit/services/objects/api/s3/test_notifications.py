@@ -47,9 +47,10 @@ class FakeSender:
         self.received = []
 
     async def send(self, target, _message_id, body, _timeout_s):
-        if target.name in self.dead:
+        name = target.name.removeprefix("us-east-1:")
+        if name in self.dead:
             raise DeliveryFailed("NOT_FOUND", retryable=False, is_target_missing=True)
-        self.received.append((target.name, json.loads(body)))
+        self.received.append((name, json.loads(body)))
 
 
 @pytest.fixture
@@ -105,12 +106,10 @@ async def test_invalid_configurations_are_rejected(s3, sender, rules, code):
     assert not sender.received
 
 
-async def test_configuration_needs_permission_and_upgraded_members(s3, sender, handler):
+async def test_configuration_needs_permission(s3, sender, handler):
     store = handler._store
-    handler._store = store._replace(may_send=lambda _user, target: target != QueueTarget("jobs"))
+    handler._store = store._replace(may_send=lambda _user, target: target != QueueTarget("us-east-1:jobs"))
     assert (await s3("PUT", TARGET, document(rule()))).code == "AccessDenied"
-    handler._store = store._replace(supports=lambda _: asyncio.sleep(0, False))
-    assert (await s3("PUT", TARGET, document(rule()))).code == "NotImplemented"
     assert not sender.received
 
 
@@ -179,7 +178,7 @@ async def test_stored_formats_and_commands_without_origin(s3, sender, metadata):
     assert state.get(keys.event(backlog.id, sequence)) == (
         b"\x01\x99" + number + b"\xb1ObjectCreated:Put\xa1i\x95\x05\xa0\xa0\xa0\xa0\xa4root\xa1k\xc0\x01\xa1e"
     )
-    queue = b"\x82\xa4type\xa5queue\xa4name\xa4jobs"
+    queue = b"\x82\xa4type\xa5queue\xa4name\xaeus-east-1:jobs"
     assert state.get(keys.backlog(backlog.id)) == (
         b"\x01\x96\xc4\x10" + backlog.id + b"\xa3bkt" + queue + number + b"\x01\x00"
     )

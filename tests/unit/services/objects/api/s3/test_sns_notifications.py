@@ -1,16 +1,14 @@
 """Tests whether an SNS ARN in a notification configuration names an SNS topic or a topic of the broker."""
 
-import asyncio
 import json
 
 import pytest
 
 from cluster.delivery import DeliveryFailed, SnsTarget, TopicTarget
-from services.objects.features import SNS_TARGETS
 from services.objects.metadata.events import ListBacklogs
 from tests.unit.services.objects.api.s3.test_notifications import TARGET, document
 
-SNS = SnsTarget("news", "Amazon S3 Notification")
+SNS = SnsTarget("us-east-1:news", "Amazon S3 Notification")
 KAFKA = TopicTarget("news")
 
 
@@ -29,7 +27,7 @@ class FakeSender:
     async def has_sns_topic(self, name, _timeout_s):
         if self.topics is None:
             raise DeliveryFailed("unreachable", retryable=True)
-        return name in self.topics
+        return name.removeprefix("us-east-1:") in self.topics
 
     async def send(self, target, _message_id, body, _timeout_s):
         assert json.loads(body)["Event"] == "s3:TestEvent"
@@ -70,13 +68,11 @@ async def test_a_new_name_is_rejected_during_an_outage(s3, sender, skip):
     assert not (await s3("GET", TARGET)).xml("NotificationConfiguration").children
 
 
-async def test_an_sns_topic_must_be_standard_permitted_and_supported(s3, sender, handler):
+async def test_an_sns_topic_must_be_standard_and_permitted(s3, sender, handler):
     store = handler._store
     sender.topics = {"news", "news.fifo"}
     assert (await s3("PUT", TARGET, configuration("news.fifo"))).code == "InvalidArgument"
     handler._store = store._replace(may_send=lambda _user, target: target != SNS)
     assert (await s3("PUT", TARGET, configuration())).code == "AccessDenied"
-    handler._store = store._replace(supports=lambda feature: asyncio.sleep(0, feature != SNS_TARGETS))
-    assert (await s3("PUT", TARGET, configuration())).code == "NotImplemented"
     assert (await s3("PUT", TARGET, configuration("other.fifo"))).status == 200
     assert sender.tested == [TopicTarget("other.fifo")]

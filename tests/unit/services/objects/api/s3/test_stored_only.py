@@ -1,7 +1,5 @@
 """Tests the bucket configurations that are only stored."""
 
-import asyncio
-
 import pytest
 
 from services.objects.api.s3 import stored_only
@@ -69,11 +67,6 @@ async def test_transitions_are_stored_and_expire_nothing(s3):
         assert stored.headers[MINIMUM_SIZE] == headers.get(MINIMUM_SIZE, "all_storage_classes_128K")
     assert (await s3("PUT", "/bkt?lifecycle", TRANSITION, **{MINIMUM_SIZE: "1"})).code == "InvalidRequest"
     assert "x-amz-expiration" not in (await s3("PUT", "/bkt/a", b"a")).headers
-
-
-async def test_transitions_wait_for_older_members(s3, handler):
-    handler._store = handler._store._replace(supports=lambda _: asyncio.sleep(0, False))
-    assert (await s3("PUT", "/bkt?lifecycle", TRANSITION)).code == "NotImplemented"
 
 
 async def test_a_copy_has_its_own_bucket_key_option(s3):

@@ -255,3 +255,19 @@ async def test_a_multipart_object_is_copied_without_part_sizes_or_a_list_of_uplo
     monkeypatch.setattr(BucketClient, "list_uploads", deny)
     assert (await run_mirror(capsys))["copied"] == 1
     assert bytes((await s3("GET", "target", "copy/large", bytes_max=len(data))).body) == data
+
+
+@pytest.mark.parametrize("tags", [{"state": "approved"}, {}])
+async def test_changed_tags_are_copied_without_the_data(
+    s3: S3Client, capsys: pytest.CaptureFixture[str], tags: dict[str, str]
+) -> None:
+    await s3("PUT", "source", "report", headers={"x-amz-tagging": "state=draft"}, body=b"hello")
+    await run_mirror(capsys)
+    with bucket("source") as source, bucket("target") as target:
+        await source.put_object_tags("report", tags)
+        assert (await run_mirror(capsys, "--dry-run"))["copied"] == 1
+        assert await target.get_object_tags("copy/report") == [("state", "draft")]
+        totals = await run_mirror(capsys)
+        assert (totals["copied"], totals["copied_bytes"]) == (1, 0)
+        assert dict(await target.get_object_tags("copy/report")) == tags
+    assert (await run_mirror(capsys))["unchanged"] == 1

@@ -1,0 +1,1 @@
+"""The supervision of an installed server program. It runs outside the simulator."""

@@ -1,0 +1,1 @@
+"""The API with which a service declares the containers that `orrery init` replaces. See `support.py`."""

@@ -1,0 +1,1 @@
+"""Algorithms behind commands, independent of clients and the keyspace."""

@@ -1,0 +1,1 @@
+"""The ports of a node, their client connections, and the topology that they report."""

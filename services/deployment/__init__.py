@@ -1,1 +1,0 @@
-"""Compatibility aliases for `cluster.deployment`, which earlier releases documented under this name."""
