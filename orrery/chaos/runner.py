@@ -32,8 +32,9 @@ from plugin.local.state import ClusterDirectory
 STEADY_WRITES = 20
 """Writes that each service must acknowledge before the first fault and after each fault."""
 STEADY_S_MAX = 60.0
+"""Maximum seconds for the clients' setup, and for each of the STEADY_WRITES."""
 RECOVERY_S_MAX = 60.0
-"""Maximum seconds for the cluster to recover and serve writes after a fault is healed."""
+"""Maximum seconds until all processes are ready after a fault is healed."""
 AUDIT_S_MAX = 300.0
 CLIENT_STOP_TIMEOUT_S = 10.0
 """Maximum seconds to wait for clients to stop if the cluster does not recover."""
@@ -173,7 +174,7 @@ class ChaosRun:
                 for client in traffic.clients()
             ]
             try:
-                await self._wait_for_writes(STEADY_S_MAX)
+                await self._wait_for_writes()
                 self.outcome.is_steady = True
                 self.log_progress("traffic is steady")
                 await work()
@@ -319,24 +320,27 @@ class ChaosRun:
             if time.monotonic() > began_s + RECOVERY_S_MAX:
                 raise RecoveryFailed(f"not recovered {RECOVERY_S_MAX:g} s after the fault: {missing}")
             await asyncio.sleep(POLL_INTERVAL_S)
-        await self._wait_for_writes(RECOVERY_S_MAX - (time.monotonic() - began_s))
+        await self._wait_for_writes()
 
-    async def _wait_for_writes(self, within_s: float) -> None:
-        """Waits until each service has acknowledged STEADY_WRITES more writes. Raises RecoveryFailed."""
+    async def _wait_for_writes(self) -> None:
+        """Waits until each service has acknowledged STEADY_WRITES more writes. Raises RecoveryFailed.
+
+        A slow machine only prolongs the wait, because the time limit applies to each write.
+        """
         wanted = {traffic: len(traffic.history.acknowledged_ns) + STEADY_WRITES for traffic in self.traffic}
-        end_s = time.monotonic() + within_s
+        began_ns = time.monotonic_ns()
         while True:
-            missing = [
-                traffic.service for traffic, count in wanted.items() if len(traffic.history.acknowledged_ns) < count
-            ]
+            missing = [traffic for traffic, count in wanted.items() if len(traffic.history.acknowledged_ns) < count]
             if not missing:
                 return
-            broken = [service for service in missing if service in self._first_violations]
+            broken = [traffic.service for traffic in missing if traffic.service in self._first_violations]
             if broken:
                 raise RecoveryFailed(f"clients of {', '.join(broken)} have failed")
             self._reraise_client_error()
-            if time.monotonic() > end_s:
-                raise RecoveryFailed(f"{', '.join(missing)} did not acknowledge {STEADY_WRITES} writes in time")
+            now_ns = time.monotonic_ns()
+            for traffic in missing:
+                if traffic.history.longest_write_gap_s(began_ns, now_ns) > STEADY_S_MAX:
+                    raise RecoveryFailed(f"{traffic.service} did not acknowledge a write for {STEADY_S_MAX:g} s")
             await asyncio.sleep(POLL_INTERVAL_S)
 
     def _reraise_client_error(self) -> None:

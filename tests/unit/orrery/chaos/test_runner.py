@@ -1,9 +1,14 @@
 """The final verdict of a chaos run."""
 
+import asyncio
+import time
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 
 from lab.checkers.verdict import Validity
-from orrery.chaos.runner import ChaosOutcome, FaultEpisode, ServiceCheckResult
+from orrery.chaos.runner import ChaosOutcome, ChaosRun, FaultEpisode, ServiceCheckResult
+from plugin.chaos.traffic import OperationHistoryFile
 
 
 def outcome(*answers: Validity, problem: str = "", is_steady: bool = True) -> ChaosOutcome:
@@ -41,3 +46,28 @@ def test_only_a_kill_of_the_service_s_leader_has_a_time_limit(gap_s: float, verd
     ]
     result.check_failovers("service-0", 30.0)
     assert (result.verdict, result.services["service-0"].failover_s) == (verdict, gap_s)
+
+
+@pytest.mark.parametrize(("write_s", "problem"), [(50, ""), (70, "slow did not acknowledge a write for 60 s")])
+async def test_time_limit_applies_to_each_write(write_s, problem, tmp_path, monkeypatch):
+    now_ns = 0
+    monkeypatch.setattr(time, "monotonic_ns", lambda: now_ns)
+    monkeypatch.setattr("orrery.chaos.runner.POLL_INTERVAL_S", 0)
+    monkeypatch.setattr("orrery.chaos.runner.nodes_with_fault_rules", lambda _: [])
+    monkeypatch.setattr("orrery.chaos.runner.heal_and_restart", lambda _: None)
+    history = OperationHistoryFile(tmp_path / "slow.jsonl")
+    stopping = asyncio.Event()
+
+    async def write_slowly():
+        nonlocal now_ns
+        while not stopping.is_set():
+            invocation = history.invoke("client", "write", "key", "value")
+            now_ns += write_s * 10**9
+            await asyncio.sleep(0)
+            history.ok(invocation)
+
+    run = ChaosRun(Mock(), Mock(), [], tmp_path, print)
+    run.traffic.append(AsyncMock(service="slow", history=history, clients=lambda: [write_slowly()], stop=stopping.set))
+    await run.run_under_traffic(AsyncMock())
+    history.close()
+    assert run.outcome.problem == problem
