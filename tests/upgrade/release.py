@@ -11,8 +11,6 @@ import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster.deployment.catalog import all_services
-
 ROOT = Path(__file__).resolve().parents[2]
 COMMITS = {
     "0.1": "cb829ca8251bc9902b656e58ea41dbe7cf8b59a1",
@@ -55,11 +53,6 @@ class Release:
     def version(self) -> str:
         """The version that the release reports."""
         return str(tomllib.loads((self.root / "pyproject.toml").read_text())["project"]["version"])
-
-    @property
-    def services(self) -> list[str]:
-        """The names of the release's services that `--services all` starts."""
-        return [name for name in all_services() if (self.root / "services" / name).is_dir()]
 
 
 def is_at_least(release: str, first: str) -> bool:

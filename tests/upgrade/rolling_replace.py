@@ -2,9 +2,8 @@
 
 import asyncio
 import subprocess
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
-from unittest.mock import patch
 
 from cluster.deployment.catalog import services_with_module
 from orrery.chaos.plan import START_S_MAX, Action, Fault
@@ -14,9 +13,7 @@ from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
 
-WRITES_S_MAX = 300.0
-"""The wait for the writes of each service. On two slow cores, 40 nodes need more than the minute of `orrery chaos`."""
-RUN_S_MAX = 1200.0
+RUN_S_MAX = 420.0
 """Ends a slow run before the timeout of test_rolling.py, which cancels all tasks at once and can hang a lock client."""
 Step = tuple[Path, Sequence[str], Action]
 """A release's `orrery` executable, the nodes to restart with it, and the action that ends them: `stop` or `wipe`."""
@@ -24,10 +21,13 @@ TrafficFactory = Callable[[ClusterAccess, OperationHistoryFile], Traffic]
 
 
 def replace_nodes(
-    cluster: Path, steps: Sequence[Step], extra_traffic: Mapping[str, TrafficFactory] | None = None
+    cluster: Path,
+    services: Collection[str],
+    steps: Sequence[Step],
+    extra_traffic: Mapping[str, TrafficFactory] | None = None,
 ) -> ChaosOutcome:
-    """Ends the nodes of each step, and restarts them with the step's release. After each step, every service must
-    acknowledge writes. Finally, all data is read back through each process and the histories are checked.
+    """Ends the nodes of each step, and restarts them with the step's release. After each step, the `services`
+    must acknowledge writes. Finally, all data is read back through each process and the histories are checked.
 
     `extra_traffic` has further workloads, by the name of their history.
     """
@@ -39,7 +39,7 @@ def replace_nodes(
     run = ChaosRun(
         directory,
         site,
-        [name for name in services_with_module("operations.traffic") if name in state.services],
+        [name for name in services_with_module("operations.traffic") if name in services],
         histories,
         print,
     )
@@ -50,8 +50,7 @@ def replace_nodes(
         for orrery, nodes, end in steps:
             await run.inject_and_heal("replace", Fault(end, make_start_action(orrery)), list(nodes), hold_s=0.0)
 
-    with patch.multiple("orrery.chaos.runner", STEADY_S_MAX=WRITES_S_MAX, RECOVERY_S_MAX=WRITES_S_MAX):
-        asyncio.run(asyncio.wait_for(run.run_under_traffic(run_steps), RUN_S_MAX))
+    asyncio.run(asyncio.wait_for(run.run_under_traffic(run_steps), RUN_S_MAX))
     return run.check_histories()
 
 

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.timeout(400)
 def run_upgrade(release: Release, folder: Path, services: str, options: Sequence[str], steps: Sequence[Step]) -> None:
     cluster = OrreryCluster(folder, services=services, options=options, orrery=release.orrery)
     try:
-        outcome = replace_nodes(folder, steps)
+        outcome = replace_nodes(folder, services.split(","), steps)
         assert outcome.verdict == "yes", outcome
     finally:
         cluster.close()

@@ -2,8 +2,10 @@
 
 Goal: no acknowledged write is lost, and every service stays available with any mix of old and new members and
 dependencies. Users keep their credentials and denials. The old release's CLI, client library and metric names keep
-working. Method: the old release starts a cluster of all its services, with users. Under load, each
-process is stopped and restarted with the current code. Then the old release's programs run against the cluster.
+working. Method: the old release starts some services and their dependencies, with users. Under load, each process is
+stopped and restarted with the current code. Then the old release's programs run against the cluster.
+
+The services are divided among four clusters, because two slow cores cannot carry all 40 nodes and their workloads.
 """
 
 import json
@@ -12,16 +14,15 @@ import shlex
 import subprocess
 import urllib.request
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 
 import pytest
 
 from cluster.version import VERSION
-from orrery.chaos.plan import stop_nodes
-from orrery.chaos.runner import ChaosOutcome
+from orrery.chaos.plan import Action, stop_nodes
 from plugin.local.state import ClusterDirectory
 from services.postgres.server.installation import find_installation
 from tests.conformance.backup.commands import environment
@@ -40,7 +41,7 @@ STEPS = (
     "kv-3 broker-3 objects-3 cache-3 telemetry-3 search-3 documents-3 scheduler-2 tables-2 postgres-2",
     "registry-2 registry-3 lock-2 gateway-2 scheduler-3 tables-3 notifications-3 postgres-3",
 )
-"""The nodes that are upgraded together. Those of postgres are skipped if it is not installed."""
+"""The nodes that are upgraded together, if the cluster has them."""
 REMOVED_METRICS = {
     "orrery_broker_request_seconds",
     "orrery_documents_request_duration_seconds",
@@ -59,54 +60,85 @@ PROGRAM_S_MAX = 120.0
 COMMANDS = ("broker topic list", "objects drives", "gateway routes")
 """Commands that query the processes, not just the state file."""
 
-pytestmark = pytest.mark.timeout(1500)  # The first test includes the upgrade of up to 40 processes.
+pytestmark = pytest.mark.timeout(700)
 
 
-@dataclass(frozen=True)
-class Upgraded:
-    """A cluster upgraded to the current code. `cluster` still runs the old release's CLI."""
-
-    folder: Path
-    cluster: OrreryCluster
-    outcome: ChaosOutcome
-    series: dict[str, set[str]]
-    """The metric names of each node before the upgrade."""
-    user: LimitedUser
-    search: SearchData
-
-
-@pytest.fixture(scope="module")
-def upgraded(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgraded]:
-    folder = tmp_path_factory.mktemp("cluster")
-    services = "all,postgres" if has_postgres() else "all"
-    cluster = OrreryCluster(folder, services=services, options=["--users"], orrery=release.orrery)
-    try:
-        old_versions = versions(cluster)
-        assert set(old_versions.values()) == {release.version}, "the old release must run its own code"
-        user = LimitedUser(cluster)
-        assert_permissions_hold(user)
+def test_default_services(release: Release, tmp_path: Path) -> None:
+    services = ("kv", "lock", "registry", "broker", "objects", "cache", "gateway")
+    with old_cluster(release, tmp_path, services) as (cluster, user):
         extra_traffic: dict[str, TrafficFactory] = {"gateway": GatewayTraffic, "sqs": partial(SqsTraffic, user=user)}
-        search = SearchData(cluster, environment(folder, release.orrery)["ORRERY_TOKEN"])
+        upgrade(cluster, tmp_path, user, services, extra_traffic=extra_traffic)
+        for command in COMMANDS:
+            cluster.command(*command.split())
+        assert_old_examples_work(cluster, release)
+
+
+@pytest.mark.rotating(turns=2)
+def test_search_and_documents(release: Release, tmp_path: Path) -> None:
+    services = ("search", "documents")
+    with old_cluster(release, tmp_path, services) as (cluster, user):
+        search = SearchData(cluster, environment(tmp_path, release.orrery)["ORRERY_TOKEN"])
 
         def stop(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
             if "search-2" in nodes:
                 search.use_mixed_releases()
             stop_nodes(directory, nodes)
 
-        series = metric_names(cluster)
-        steps = [(ORRERY, [node for node in step.split() if node in old_versions], stop) for step in STEPS]
-        yield Upgraded(folder, cluster, replace_nodes(folder, steps, extra_traffic), series, user, search)
-    finally:
-        cluster.close()
+        upgrade(cluster, tmp_path, user, services, stop=stop)
+        search.assert_upgraded()
 
 
-def has_postgres() -> bool:
-    """Returns whether PostgreSQL is installed."""
+@pytest.mark.rotating(turns=2)
+def test_other_optional_services(release: Release, tmp_path: Path) -> None:
+    services = ("telemetry", "scheduler", "tables", "notifications")
+    with old_cluster(release, tmp_path, services) as (cluster, user):
+        upgrade(cluster, tmp_path, user, services)
+
+
+@pytest.mark.rotating(turns=2)
+def test_postgres(release: Release, tmp_path: Path) -> None:
     try:
         find_installation()
-    except ValueError:
-        return False
-    return True
+    except ValueError as error:
+        pytest.skip(str(error))
+    with old_cluster(release, tmp_path, ["postgres"]) as (cluster, user):
+        upgrade(cluster, tmp_path, user, ["postgres"])
+
+
+@contextmanager
+def old_cluster(release: Release, folder: Path, services: Sequence[str]) -> Iterator[tuple[OrreryCluster, LimitedUser]]:
+    """Starts a cluster with the old release, whose CLI it keeps using, and adds a user."""
+    names = ",".join(dict.fromkeys(["registry", *services]))
+    with closing(OrreryCluster(folder, services=names, options=["--users"], orrery=release.orrery)) as cluster:
+        assert set(versions(cluster).values()) == {release.version}, "the old release must run its own code"
+        user = LimitedUser(cluster)
+        assert_permissions_hold(user)
+        yield cluster, user
+
+
+def upgrade(
+    cluster: OrreryCluster,
+    folder: Path,
+    user: LimitedUser,
+    services: Sequence[str],
+    *,
+    stop: Action = stop_nodes,
+    extra_traffic: Mapping[str, TrafficFactory] | None = None,
+) -> None:
+    """Upgrades all nodes under the workloads of `services`, and asserts what must hold for every service."""
+    old_metrics = metric_names(cluster)
+    nodes = versions(cluster)
+    steps = [(ORRERY, [node for node in step.split() if node in nodes], stop) for step in STEPS]
+    outcome = replace_nodes(folder, services, steps, extra_traffic)
+    assert outcome.verdict == "yes", outcome
+    assert set(outcome.services) == {*services, *(extra_traffic or ())}
+    assert all(max(each.unserved_s.values()) < UNSERVED_S_MAX for each in outcome.episodes), outcome.episodes
+    assert set(versions(cluster).values()) == {VERSION}
+    assert_permissions_hold(user)
+    new_metrics = metric_names(cluster)
+    for node, names in old_metrics.items():
+        assert names - new_metrics[node] <= REMOVED_METRICS, node
+    assert_old_status_works(cluster, folder)
 
 
 def versions(cluster: OrreryCluster) -> dict[str, str]:
@@ -136,48 +168,18 @@ def metric_names(cluster: OrreryCluster) -> dict[str, set[str]]:
     return found
 
 
-def test_upgrade_keeps_data_and_availability(upgraded: Upgraded, release: Release) -> None:
-    outcome = upgraded.outcome
-    assert outcome.verdict == "yes", outcome
-    expected = {*release.services, "sqs"}
-    if has_postgres():
-        expected.add("postgres")
-    assert set(outcome.services) == expected
-    assert set(versions(upgraded.cluster).values()) == {VERSION}
-    assert all(max(each.unserved_s.values()) < UNSERVED_S_MAX for each in outcome.episodes), outcome.episodes
+def assert_old_status_works(cluster: OrreryCluster, folder: Path) -> None:
+    """Asserts that the old CLI finds all nodes healthy, and that the current one keeps all its fields."""
+    old_rows = cluster.status()
+    assert {row["state"] for row in old_rows} == {"running"}, old_rows
+    wait_for("all nodes are healthy", lambda: all(row["health"] == "passing" for row in cluster.status()), 60)
+    new_rows = json.loads(subprocess.check_output((ORRERY, "status", "--json", "--data-dir", folder)))
+    for old, new in zip(old_rows, new_rows, strict=True):
+        assert old.keys() <= new.keys()
 
 
-def test_user_keeps_its_credentials_and_denials(upgraded: Upgraded) -> None:
-    assert_permissions_hold(upgraded.user)
-
-
-def test_search_keeps_its_results(upgraded: Upgraded) -> None:
-    upgraded.search.assert_upgraded()
-
-
-def test_no_metric_is_removed(upgraded: Upgraded) -> None:
-    now = metric_names(upgraded.cluster)
-    for node, series in upgraded.series.items():
-        assert series - now[node] <= REMOVED_METRICS, node
-
-
-def test_old_cli_works_with_upgraded_cluster(upgraded: Upgraded) -> None:
-    rows = upgraded.cluster.status()
-    assert {row["node"]: row["state"] for row in rows} == dict.fromkeys((row["node"] for row in rows), "running")
-    wait_for("all nodes are healthy", lambda: all(row["health"] == "passing" for row in upgraded.cluster.status()), 60)
-    for command in COMMANDS:
-        upgraded.cluster.command(*command.split())
-
-
-def test_status_json_keeps_all_old_fields(upgraded: Upgraded) -> None:
-    rows = json.loads(subprocess.check_output((ORRERY, "status", "--json", "--data-dir", upgraded.folder)))
-    assert [
-        missing for old, new in zip(upgraded.cluster.status(), rows, strict=True) if (missing := old.keys() - new)
-    ] == []
-
-
-def test_old_example_programs_still_work(upgraded: Upgraded, release: Release) -> None:
-    lines = re.findall(r"^export (\w+=.*)$", upgraded.cluster.command("env"), re.MULTILINE)
+def assert_old_examples_work(cluster: OrreryCluster, release: Release) -> None:
+    lines = re.findall(r"^export (\w+=.*)$", cluster.command("env"), re.MULTILINE)
     exports = dict(shlex.split(line)[0].split("=", 1) for line in lines)
     programs = {
         name: subprocess.Popen(
