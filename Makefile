@@ -101,7 +101,7 @@ types: setup ## run mypy --strict
 format: setup ## format the sources
 	@$(BIN)/ruff check --quiet --fix . ; $(BIN)/ruff format --quiet .
 
-ci: ## run lint, types, the unit tests and the suites of the next group (ROTATION=3 selects the rotating tests; FULL=1 runs all of them, and compose-test)
+ci: ## run lint, types, the unit tests and the suites of the next group (ROTATION=3 selects a turn of the tests; FULL=1 runs all turns, and compose-test)
 	@.ci/run
 
 clean: ## remove the virtual environment and everything generated
