@@ -12,6 +12,10 @@ CALL_IDLE_S_MAX = 30.0
 """Seconds after which a drained listener ends any other request that has no response, such as a wait for a lock. It
 exceeds the longest SQS long poll, and leaves time for reads that need no quorum.
 """
+SAMPLE_GAP_S_MAX = 1.0
+"""The most idle time that counts between two samples. In a longer gap, the listener was not draining or the process
+was paused, and a request may have just arrived.
+"""
 
 
 @runtime_checkable
@@ -26,12 +30,16 @@ class IdleTimer:
     """Measures for how long a connection has sent nothing, from periodic samples of its byte count."""
 
     def __init__(self, now_s: float) -> None:
-        self._since_s = now_s
+        self._sampled_s = now_s
+        self._idle_s = 0.0
         self._sent_bytes = -1
 
     def idle_s(self, now_s: float, sent_bytes: int, *, has_unsent: bool) -> float:
         """Records a sample and returns the idle time. A connection whose client reads slowly is not idle."""
         if has_unsent or sent_bytes != self._sent_bytes:
-            self._since_s = now_s
+            self._idle_s = 0.0
             self._sent_bytes = sent_bytes
-        return now_s - self._since_s
+        else:
+            self._idle_s += min(now_s - self._sampled_s, SAMPLE_GAP_S_MAX)
+        self._sampled_s = now_s
+        return self._idle_s
