@@ -38,6 +38,8 @@ from redis.retry import Retry
 TIMEOUT_S = 10
 """The default timeout of the OpenTelemetry SDKs and of opensearch-py. Clients with a longer one or none use it too."""
 GIVE_UP_S = 40
+IDLE_CLOSE_S_MAX = 1
+"""Seconds in which a client's first request may cross the close of its idle connection (RFC 9112, 9.5)."""
 partitioned = threading.Event()
 boto3_lock = threading.Lock()
 
@@ -395,6 +397,12 @@ def repeat_until(request, is_done):
                 break
         except Retryable as error:
             errors.append(f"{time.monotonic() - began_s:.1f} s: {error}")
+        except (botocore.exceptions.ConnectionClosedError, requests.ConnectionError) as error:
+            elapsed_s = time.monotonic() - began_s
+            if errors or elapsed_s > IDLE_CLOSE_S_MAX:
+                failure = f"{elapsed_s:.1f} s: {error!r}"
+                break
+            errors.append(f"{elapsed_s:.1f} s: {type(error).__name__}")
         except Exception as error:  # noqa: BLE001  # It is reported.
             failure = repr(error)
             break
