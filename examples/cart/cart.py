@@ -18,6 +18,10 @@ class Change(msgspec.Struct, frozen=True):
     quantity: Annotated[int, msgspec.Meta(ge=-1000, le=1000)]
 
 
+# Builds the type information now: msgspec can crash if two threads do so at once.
+msgspec.json.Decoder(Change)
+
+
 @dataclass(frozen=True)
 class Cart:
     lines: ORSet = field(default_factory=ORSet)

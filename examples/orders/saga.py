@@ -33,6 +33,9 @@ class Order(msgspec.Struct, frozen=True):
         return self.state in ("done", "cancelled")
 
 
+_decode_order = msgspec.json.Decoder(Order).decode
+
+
 class StepFailed(Exception):
     """A step failed permanently."""
 
@@ -58,7 +61,7 @@ class Sagas:
     def start_order(self, id_: str, data: dict[str, str | int | float]) -> Order:
         """Accepts an order. Once this returns, the order will finish even if workers crash."""
         first = msgspec.json.encode(Order(id_, data))
-        order = msgspec.json.decode(self._kv.once(f"{self._name}/{id_}/asked", lambda _: first), type=Order)
+        order = _decode_order(self._kv.once(f"{self._name}/{id_}/asked", lambda _: first))
         if (known := self.get_order(id_)) is None or not known.is_finished:
             self._queue.send(first, group=id_, once=True)
         return known or order
@@ -66,13 +69,13 @@ class Sagas:
     def get_order(self, id_: str) -> Order | None:
         """Returns the current state of an order, or None before its first step."""
         record = self._kv.get(f"{self._name}/{id_}")
-        return msgspec.json.decode(record.value, type=Order) if record else None
+        return _decode_order(record.value) if record else None
 
     def process_orders(self) -> None:
         """Processes orders indefinitely."""
         with self._queue.receive(batch=1, lease_s=20) as messages:
             for message in messages:
-                asked = msgspec.json.decode(message.body, type=Order)
+                asked = _decode_order(message.body)
                 try:
                     order = self.get_order(asked.id) or asked
                     while not order.is_finished:
@@ -103,7 +106,7 @@ class Sagas:
         def write(transaction: Transaction) -> None:
             record = transaction.get(f"{self._name}/{order.id}")
             # A worker whose lease has expired must not overwrite its successor's progress.
-            if record is not None and msgspec.json.decode(record.value, type=Order) != order:
+            if record is not None and _decode_order(record.value) != order:
                 raise TimeoutError("another worker has taken over the order")
             transaction.put(f"{self._name}/{order.id}", msgspec.json.encode(changed))
 

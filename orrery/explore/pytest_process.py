@@ -65,6 +65,10 @@ class _Trace(msgspec.Struct):
     has_sleep: bool = False
 
 
+# Builds the type information now: msgspec can crash if two threads do so at once.
+msgspec.json.Decoder(tuple[Origin, _Trace, Failure])
+
+
 class CallObserver(Protocol):
     """Directs the plugin's experiment with one of a test's calls."""
 

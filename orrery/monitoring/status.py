@@ -64,6 +64,9 @@ class ProcessInfo(msgspec.Struct, frozen=True):
     clock_offset_s: float = 0.0
 
 
+_decode_process_info = msgspec.json.Decoder(ProcessInfo).decode
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StatusRow:
     """A process, as `status --json` shows it. The names and types are a contract with scripts."""
@@ -262,7 +265,7 @@ def fetch_process_info(node: Node) -> ProcessInfo:
             node.host, node.ports["admin"], "/info", timeout_s=1.0, tls=node.client_certificate
         )
         if status == 200:
-            return msgspec.json.decode(body, type=ProcessInfo)
+            return _decode_process_info(body)
     return ProcessInfo()
 
 

@@ -32,6 +32,9 @@ __all__ = [
 ]
 _DEFAULT_BACKOFF = Backoff(0.1, 10.0)
 
+# Builds the type information now: msgspec can crash if two threads do so at once.
+msgspec.json.Decoder(BreakerOptions)
+
 
 class RateLimiter:
     """A per-key rate limiter that applies an algorithm with a clock."""

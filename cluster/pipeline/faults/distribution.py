@@ -23,6 +23,11 @@ CALL_S_MAX = 3.0
 
 T = TypeVar("T")
 
+_decode_new_rule = msgspec.json.Decoder(NewRule).decode
+_decode_coverage = msgspec.json.Decoder(Coverage).decode
+_decode_statuses = msgspec.json.Decoder(list[RuleStatus]).decode
+_decode_operations = msgspec.json.Decoder(list[NodeOperationFaults]).decode
+
 
 class NodeFailed(Exception):
     """A node did not respond, or rejected a call. The message gives the cause."""
@@ -58,11 +63,11 @@ class ClusterFaults:
         try:
             rule = Rule.parse(new.rule)
             body = msgspec.json.encode(new)
-            msgspec.json.decode(body, type=NewRule)  # Only decoding checks the constraints of the fields.
+            _decode_new_rule(body)  # Only decoding checks the constraints of the fields.
         except ValueError as error:
             raise InvalidRule(str(error)) from error
         failures: dict[str, str] = {}
-        coverages = await self._on_nodes(self._nodes, "POST", "/coverage", body, Coverage, failures)
+        coverages = await self._on_nodes(self._nodes, "POST", "/coverage", body, _decode_coverage, failures)
         if not coverages:
             raise NodeFailed(f"no node accepts fault rules{_first_failure(failures)}")
         try:
@@ -75,13 +80,13 @@ class ClusterFaults:
         others += [name for name in forwarding if name not in covering]
         # One node numbers the matching requests of all nodes. It needs the rule before the nodes that call it.
         body = msgspec.json.encode(NodeRule(new, ""))
-        added = await self._on_nodes([counter_node], "PUT", f"/{rule_id}", body, list[RuleStatus], failures)
+        added = await self._on_nodes([counter_node], "PUT", f"/{rule_id}", body, _decode_statuses, failures)
         if not added:
             raise NodeFailed(f"{counter_node}: {failures[counter_node]}")
         needs_counter = rule.nth or (new.seed is not None and new.probability < 1)
         counter_address = self._nodes[counter_node] if needs_counter else ""
         body = msgspec.json.encode(NodeRule(new, counter_address))
-        added |= await self._on_nodes(others, "PUT", f"/{rule_id}", body, list[RuleStatus], failures)
+        added |= await self._on_nodes(others, "PUT", f"/{rule_id}", body, _decode_statuses, failures)
         return RuleList(_merge(added.values()), failures)
 
     async def read(self) -> RuleList:
@@ -98,7 +103,7 @@ class ClusterFaults:
     async def operations(self) -> tuple[list[OperationFaults], dict[str, str]]:
         """Returns the operations that can get faults, sorted by name, and the failures as in `RuleList`."""
         failures: dict[str, str] = {}
-        results = await self._on_nodes(self._nodes, "GET", "/operations", b"", list[NodeOperationFaults], failures)
+        results = await self._on_nodes(self._nodes, "GET", "/operations", b"", _decode_operations, failures)
         operations: dict[tuple[str, str], OperationFaults] = {}
         for node in sorted(results):
             for entry in results[node]:
@@ -108,11 +113,17 @@ class ClusterFaults:
 
     async def _collect(self, method: str, path: str) -> RuleList:
         failures: dict[str, str] = {}
-        results = await self._on_nodes(self._nodes, method, path, b"", list[RuleStatus], failures)
+        results = await self._on_nodes(self._nodes, method, path, b"", _decode_statuses, failures)
         return RuleList(_merge(results.values()), failures)
 
     async def _on_nodes(
-        self, names: Iterable[str], method: str, path: str, body: bytes, kind: type[T], failures: dict[str, str]
+        self,
+        names: Iterable[str],
+        method: str,
+        path: str,
+        body: bytes,
+        decode: Callable[[bytes], T],
+        failures: dict[str, str],
     ) -> dict[str, T]:
         """Calls nodes in parallel. Returns their results, and adds the others to `failures`."""
         results: dict[str, T] = {}
@@ -122,7 +133,7 @@ class ClusterFaults:
                 status, response = await self._call(self._nodes[name], method, NODE_PATH + path, body)
                 if status != 200:
                     raise NodeFailed(response[:300].decode(errors="replace").strip())
-                results[name] = msgspec.json.decode(response, type=kind)
+                results[name] = decode(response)
             except (NodeFailed, ValueError) as error:
                 failures[name] = str(error)
 

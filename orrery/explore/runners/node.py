@@ -40,6 +40,10 @@ class Event(msgspec.Struct):
     stack: str = ""
 
 
+# Builds the type information now: msgspec can crash if two threads do so at once.
+msgspec.json.Decoder(Event)
+
+
 def preload_variables(environment: Mapping[str, str], test: str, report_path: str) -> dict[str, str]:
     """Returns the variables that load the preload. `test` and `report_path` may be empty."""
     option = f"--require {json.dumps(str(_PRELOAD), ensure_ascii=False)}"

@@ -85,10 +85,13 @@ class Metadata(msgspec.Struct):
         return Summary(self.opstamp, documents, schema_crc)
 
 
+_decode_metadata = msgspec.json.Decoder(Metadata).decode
+
+
 def read_metadata(path: str) -> Metadata:
     """Reads the metadata of the index in a directory. Raises OSError or ValueError."""
     with open(os.path.join(path, "meta.json"), "rb") as file:
-        return msgspec.json.decode(file.read(), type=Metadata)
+        return _decode_metadata(file.read())
 
 
 def verify_index(path: str, expected: Summary) -> None:

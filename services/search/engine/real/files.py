@@ -36,13 +36,16 @@ class State(msgspec.Struct):
     summary: Summary = Summary()
 
 
+_decode_state = msgspec.json.Decoder(State).decode
+
+
 def read_state(path: str) -> State:
     """Returns the state of an index that has a complete commit. Raises OSError or ValueError otherwise."""
     with open(os.path.join(path, "state.json"), "rb") as file:
         encoded, _, checksum = file.read().partition(b"\n")
     if checksum != b"%d" % zlib.crc32(encoded):
         raise OSError("the checksum of state.json does not match")
-    state = msgspec.json.decode(encoded, type=State)
+    state = _decode_state(encoded)
     if state.version != FORMAT_VERSION:
         raise OSError(f"the index has the unknown format version {state.version}")
     if not state.watermark:  # A crash can leave committed documents that the watermark does not cover.
