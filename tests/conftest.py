@@ -2,7 +2,7 @@
 
 A test with the marker `rotating` belongs to one turn, by the hash of its ID. The tests of a marked module share a turn,
 because they usually share a cluster. So do the tests whose markers have the same argument, as in
-`rotating("systems page")`. With `rotating(turns=2)`, a test belongs to every second turn.
+`rotating("systems page")`.
 
 The other slow unit tests and tests of ALTERNATING_SUITES belong to every second turn, by the hash of their file.
 """
@@ -20,7 +20,7 @@ def group_of(item: pytest.Item) -> tuple[str, int]:
     """Returns the name of the tests that rotate with a test, and the number of turns in which they run once."""
     for node, marker in item.iter_markers_with_node("rotating"):
         name = marker.args[0] if marker.args else node.nodeid
-        return name, marker.kwargs.get("turns", TURNS)
+        return name, TURNS
     file = item.nodeid.partition("::")[0]
     alternates = file.startswith(ALTERNATING_SUITES) or item.get_closest_marker("slow")
     return file, 2 if alternates else 1

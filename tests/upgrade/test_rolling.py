@@ -73,7 +73,6 @@ def test_default_services(release: Release, tmp_path: Path) -> None:
         assert_old_examples_work(cluster, release)
 
 
-@pytest.mark.rotating(turns=2)
 def test_search_and_documents(release: Release, tmp_path: Path) -> None:
     services = ("search", "documents")
     with old_cluster(release, tmp_path, services) as (cluster, user):
@@ -88,14 +87,12 @@ def test_search_and_documents(release: Release, tmp_path: Path) -> None:
         search.assert_upgraded()
 
 
-@pytest.mark.rotating(turns=2)
 def test_other_optional_services(release: Release, tmp_path: Path) -> None:
     services = ("telemetry", "scheduler", "tables", "notifications")
     with old_cluster(release, tmp_path, services) as (cluster, user):
         upgrade(cluster, tmp_path, user, services)
 
 
-@pytest.mark.rotating(turns=2)
 def test_postgres(release: Release, tmp_path: Path) -> None:
     try:
         find_installation()
