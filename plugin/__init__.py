@@ -19,6 +19,7 @@ The command finds these optional modules of `services/NAME/operations/` through 
     restore_check.py  RESTORE_CHECK       plugin.chaos.restore_check
     resources.py      validate, connect   plugin.resources
     template.py       save_template       orrery.testing.template
+    restart.py        leader-only data    orrery.maintenance.rolling
     state.py          read_state          plugin.state
     grants.py         GRANT_RULES         plugin.grants
     user_import.py    import_users        plugin.user_import

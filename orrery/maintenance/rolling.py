@@ -1,8 +1,13 @@
-"""Rolling restarts that never take a Raft quorum away from a service or from one of its shards."""
+"""Rolling restarts that never take a Raft quorum away from a service or from one of its shards.
+
+A service whose leader can have data that no other member has defines `describe_unreplicated(node_dirs)` in
+`operations/restart.py`. While it has such data, a restart of all its members stops them together.
+"""
 
 import time
 from collections.abc import Sequence
 
+from cluster.deployment.catalog import import_service_module, services_with_module
 from orrery.cli.node_selection import find_leader
 from orrery.monitoring.status import fetch_placement
 from orrery.supervision.readiness import reject_old_nodes, unready_reason
@@ -33,10 +38,36 @@ def rolling_restart(supervisor: Supervisor, names: Sequence[str], report: Progre
         if state.profile != "small" and needs_every_member:
             print_error(f"{service} has fewer than three members, so it is unavailable while one of them restarts")
     while ordered:
-        name = _next_node(state, ordered)
-        ordered.remove(name)
-        state = _restart(supervisor, name, report, wait_s)
-        supervisor.wait_ready(state, state.colocated_nodes(name), report, within_s=wait_s)
+        service = state.nodes[ordered[0]].service
+        members = _quorum_members(state, service)
+        restarts_every_member = len(members) > 1 and set(members).issubset(ordered)
+        if restarts_every_member and (data := _describe_unreplicated(supervisor, service, members)):
+            print_error(f"{service} has {data} that a failover would lose, so its members restart together")
+            restarted = members
+            state = _restart_together(supervisor, members, report)
+        else:
+            name = _next_node(state, ordered)
+            restarted = state.colocated_nodes(name)
+            state = _restart(supervisor, name, report, wait_s)
+        ordered = [other for other in ordered if other not in restarted]
+        supervisor.wait_ready(state, restarted, report, within_s=wait_s)
+
+
+def _describe_unreplicated(supervisor: Supervisor, service: str, members: Sequence[str]) -> str:
+    """Returns a description of the data that only the service's leader has, or an empty string."""
+    if service not in services_with_module("operations.restart"):
+        return ""
+    node_dirs = [supervisor.directory.data_path(member) for member in members]
+    return str(import_service_module(service, "operations.restart").describe_unreplicated(node_dirs))
+
+
+def _restart_together(supervisor: Supervisor, members: Sequence[str], report: ProgressCallback) -> ClusterState:
+    """Stops all members before it starts any, so that none can replace the leader."""
+    with supervisor.directory.locked_state() as state:
+        supervisor.stop(state, members)
+        for member in members:
+            supervisor.start(member, report)
+    return supervisor.directory.require_state()
 
 
 def _next_node(state: ClusterState, pending: Sequence[str]) -> str:

@@ -297,6 +297,9 @@ def test_unlogged_tables_survive_a_clean_stop_of_all_members(cluster):
             cluster.command("up", "--detach")
             assert cluster.wait_for_members() == primary
             assert cluster.sql("TABLE staging") == [7]
+        cluster.command("restart", "postgres")
+        assert cluster.wait_for_members() == primary
+        assert cluster.sql("TABLE staging") == [7]
         switch_over(cluster, writer)
     assert cluster.sql("TABLE staging") == []
     cluster.sql("DROP TABLE staging")

@@ -6,7 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.external.directory import DATA
 from orrery.configuration.settings import parse_settings
+from orrery.maintenance import rolling
+from orrery.supervision.supervisor import Supervisor
+from services.postgres.operations import restart as postgres_restart
 from tests.unit.orrery.run_with_fakes import serve_fake
 
 NODES = ("kv-1", "kv-2", "kv-3")
@@ -72,6 +76,37 @@ def test_the_leader_is_restarted_last(cluster):
     assert cluster.run("restart") == 0
     nodes = cluster.directory.require_state().nodes
     assert sorted(NODES, key=lambda name: nodes[name].started_wall_s) == ["kv-2", "kv-3", "kv-1"]
+
+
+@pytest.mark.parametrize(
+    ("has_unlogged_table", "command", "is_together"),
+    [
+        (True, ("restart",), True),
+        (True, ("up", "--set", "kv.engine=lsm"), True),
+        (True, ("restart", "kv-1", "kv-2"), False),
+        (False, ("restart",), False),
+    ],
+)
+def test_members_restart_together_if_a_failover_would_lose_data(
+    cluster, monkeypatch, has_unlogged_table, command, is_together
+):
+    monkeypatch.setattr(rolling, "services_with_module", lambda _: ["kv"])
+    monkeypatch.setattr(rolling, "import_service_module", lambda *_: postgres_restart)
+    assert cluster.up() == 0
+    database = cluster.directory.data_path("kv-1") / DATA / "base" / "5"
+    database.mkdir(parents=True)
+    (database / ("16384_init" if has_unlogged_table else "16384")).touch()
+    stopped = []
+    stop = Supervisor.stop
+
+    def record_stop(supervisor, state, names):
+        stopped.append(tuple(names))
+        return stop(supervisor, state, names)
+
+    monkeypatch.setattr(Supervisor, "stop", record_stop)
+    assert cluster.run(*command) == 0
+    assert (stopped == [NODES]) == is_together
+    assert all(node.is_active for node in cluster.directory.require_state().nodes.values())
 
 
 def test_restart_waits_for_an_unready_member_and_then_gives_up(cluster, capsys):
