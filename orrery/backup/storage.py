@@ -128,8 +128,16 @@ class FolderStorage:
     def _mark_unsynced(self, name: str) -> None:
         self._unsynced.update(self.path / parent for parent in Path(name).parents)
 
-    def _write_if_version(self, path: Path, data: bytes, version: str | None) -> None:
+    def _make_parent(self, path: Path) -> None:
+        """Creates the directory of a file. A new top-level folder of the repository is hidden from Git."""
+        folder = self.path / path.relative_to(self.path).parts[0]
+        is_new_folder = folder != path and not folder.exists()
         _make_directory(path.parent)
+        if is_new_folder:
+            self._write(folder / ".gitignore", b"*\n")
+
+    def _write_if_version(self, path: Path, data: bytes, version: str | None) -> None:
+        self._make_parent(path)
         with _hold_flock(path.parent / ".lock"):
             try:
                 current = _content_hash(path.read_bytes())
@@ -150,7 +158,7 @@ class FolderStorage:
                     sync_file(file.fileno())
 
     def _write(self, path: Path, data: bytes) -> None:
-        _make_directory(path.parent)
+        self._make_parent(path)
         descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f"{path.name}.", suffix=".unfinished")
         try:
             with os.fdopen(descriptor, "wb") as file:

@@ -2,6 +2,7 @@
 
 import hashlib
 import random
+import subprocess
 
 import pytest
 
@@ -32,6 +33,17 @@ async def test_unchanged_data_is_stored_once(tmp_path, passphrase):
     assert await read_back(repository, manifest.name, FILES) == FILES
     assert manifest.services["objects"].size == len(DATA)
     assert all(path.stat().st_mode & 0o077 == 0 for path in tmp_path.rglob("*"))
+
+
+async def test_git_ignores_a_backup_but_not_the_files_beside_it(tmp_path):
+    (tmp_path / "app.py").touch()
+    await back_up(Repository(FolderStorage(tmp_path)), FILES)
+    assert untracked_files(tmp_path) == ["app.py"]
+
+
+def untracked_files(folder):
+    subprocess.run(["git", "init", "--quiet"], cwd=folder, check=True)
+    return subprocess.check_output(["git", "ls-files", "--others", "--exclude-standard"], cwd=folder, text=True).split()
 
 
 async def test_another_cluster_with_the_same_file_names_gets_its_own_data():
