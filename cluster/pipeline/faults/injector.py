@@ -166,10 +166,11 @@ class FaultInjector(Interceptor):
         """Returns whether any rule has a fault. A protocol can then keep the history that `stale` needs."""
         return any(active.rule.kind == kind for active in self._rules.values())
 
-    def refuses_connection(self, protocol: str) -> bool:
-        """Returns whether an outage refuses a new connection, for a protocol whose handshake gets no faults."""
+    def refuses_connection(self, handshake: ClientRequest) -> bool:
+        """Returns whether an outage refuses a new connection, and marks its handshake, which gets no other faults."""
         for active in self._rules.values():
-            if active.selects_connection(protocol):
+            if active.selects_connection(handshake.operation.protocol.name):
+                handshake.fault = self._start_fault(active, handshake)
                 active.count_connection()
                 return True
         return False

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import cast
 
-from cluster.pipeline import ClientRequest, Pipeline
+from cluster.pipeline import FAILED, ClientRequest, Pipeline
 from cluster.pipeline.core import UNKNOWN, FaultSupport, Operation
 from cluster.pipeline.faults.rule import ERROR, FaultKind
 from cluster.pipeline.permissions import WRITE
@@ -98,8 +98,12 @@ class SmtpPort(StreamPort[PortConnection]):
         if len(self.connections) >= connection_limit(CONNECTIONS_MAX):
             return _RejectedConnection("421 4.3.2 Too many connections")
         injector = self.pipeline.fault_injector
-        if injector is not None and injector.refuses_connection("smtp"):
-            return _RejectedConnection(FAULT_REPLIES["421"])
+        if injector is not None:
+            greeting = ClientRequest(self.operations[UNKNOWN], "")
+            if injector.refuses_connection(greeting):
+                greeting.set_error("421", "the connection was rejected")
+                greeting.finish(FAILED)
+                return _RejectedConnection(FAULT_REPLIES["421"])
         session = self._new_session(self)
         self.connections[session] = None
         return cast(asyncio.Protocol, session)

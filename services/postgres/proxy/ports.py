@@ -94,10 +94,10 @@ class ProxyPort:
     def _list_connections(self) -> list[OpenConnection]:
         return [OpenConnection("postgres", task.cancel) for task in self._session_tasks]
 
-    def _admit_session(self) -> None:
+    def _admit_session(self, session: Session) -> None:
         """Lets an outage close the current task's connection. Raises ConnectionRejected during one."""
         injector = self._protocol.pipeline.fault_injector
-        if injector is not None and injector.refuses_connection("postgres"):
+        if injector is not None and injector.refuses_connection(session.login):
             raise ConnectionRejected("57P03", "the database system is shutting down")
         task = asyncio.current_task()
         assert task is not None
@@ -127,7 +127,7 @@ class ProxyPort:
             is_replication = parameters.get("replication", "0").lower() not in ("0", "off", "false", "no")
             if self.name != "peer" and not is_internal and not is_replication:
                 session = Session(self._protocol, client.address, parameters)
-                self._admit_session()
+                self._admit_session(session)
             if self._tls is not None and client.tls is None:
                 raise ConnectionRejected("28000", "this server requires TLS; connect with sslmode=verify-full")
             if 2 * len(self._targets) > connection_limit():  # Each connection needs two file descriptors.

@@ -88,7 +88,8 @@ class Session:
         self._awaits_sync = False
         """Whether the server ignores all messages until the next Sync, because an extended query has failed."""
         database = parameters.get("database") or self._user
-        self._last: StatementRequest | None = self._new_request(CONNECT, [Table(database, "")])
+        self.login = self._new_request(CONNECT, [Table(database, "")])
+        self._last: StatementRequest | None = self.login
         """The last request that succeeded. Its commit can still fail, until ReadyForQuery."""
         self._is_logged_in = False
         self._prepared = _Queries()

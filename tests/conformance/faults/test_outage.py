@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2, rpc_pb2_grpc
-from tests.conformance.faults.test_command_faults import WAIT_S, WRITES, clients, command, controller, name
+from tests.conformance.faults.test_command_faults import WAIT_S, WRITES, clients, command, controller, faulted, name
 
 __all__ = ["command", "controller", "name"]
 
@@ -146,8 +146,10 @@ def test_a_stream_from_the_users_own_service_ends(command, connect):
 
 def test_smtp_rejects_a_connection(command):
     url = urlsplit(command.env["SMTP_URL"])
-    with command.fault("smtp:* outage"), pytest.raises(smtplib.SMTPConnectError):
-        smtplib.SMTP(url.hostname, url.port, "localhost")
+    with command.fault("smtp:* outage") as rule:
+        with pytest.raises(smtplib.SMTPConnectError):
+            smtplib.SMTP(url.hostname, url.port, "localhost")
+        assert faulted(rule).code == "421"
 
 
 def test_postgres_closes_a_listener_and_rejects_a_connection(command):
@@ -156,8 +158,9 @@ def test_postgres_closes_a_listener_and_rejects_a_connection(command):
     psycopg = clients.psycopg
     with psycopg.connect(command.env["DATABASE_URL"], autocommit=True) as listener:
         listener.execute("LISTEN news")
-        with command.fault("postgres:* outage"):
+        with command.fault("postgres:* outage") as rule:
             with pytest.raises(psycopg.OperationalError):
                 list(listener.notifies(timeout=WAIT_S))
             with pytest.raises(psycopg.OperationalError, match="shutting down"):
                 psycopg.connect(command.env["DATABASE_URL"])
+            assert faulted(rule).operation == "CONNECT"
