@@ -284,11 +284,19 @@ def command_environment(
         environment["no_proxy"] = no_proxy
         environment["NO_PROXY"] = no_proxy
     environment |= decided.values | {"ORRERY_DATA_DIR": str(directory.root)}
+    _disable_daemons(environment)
     if "AWS_ENDPOINT_URL" in cluster_variables:
         environment["PATH"] = write_wrappers(
             scratch / "bin", cluster_variables["AWS_ENDPOINT_URL"], environment, overrides=False
         )
     return environment
+
+
+def _disable_daemons(environment: dict[str, str]) -> None:
+    """Keeps Gradle and Rails from passing the command to a daemon, which has an earlier network and environment."""
+    environment["DISABLE_SPRING"] = "1"
+    gradle_options = environment.get("GRADLE_OPTS", "")
+    environment["GRADLE_OPTS"] = f"{gradle_options} -Dorg.gradle.daemon=false".lstrip()
 
 
 def _find_equivalent(name: str, cluster: Mapping[str, str]) -> str | None:

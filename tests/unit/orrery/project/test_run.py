@@ -86,6 +86,8 @@ except OSError: exit(3)"""
     assert seen["REDIS_URL"] == "inherited"  # The cluster has no cache, so this is the user's own server.
     assert Path(seen["ORRERY_DATA_DIR"]).parent == Path(seen["AWS_CONFIG_FILE"]).parents[1] == temporary
     assert "127.0.0.1" in seen["NO_PROXY"]
+    assert seen["GRADLE_OPTS"].endswith("-Dorg.gradle.daemon=false")
+    assert seen["DISABLE_SPRING"] == "1"
     assert "seed\n" in done.stderr
     assert "etcd:Put" in done.stderr
 
