@@ -38,7 +38,7 @@ An entry of `[env]` that refers to itself is followed by `=` and the value that 
 """
 SHELL = "the shell"
 CLUSTER = "the cluster"
-_DOTENV_FILES = (".env", ".env.development", ".env.local")
+_DOTENV_FILES = (".env", ".env.development", ".env.local", ".env.development.local")
 _TEST_DOTENV_FILES = (".env", ".env.local", ".env.test", ".env.testing", ".env.test.local")
 """The files that dotenv libraries load for tests, in ascending order of precedence."""
 _PROXY_VARIABLES = ("http_proxy", "https_proxy", "all_proxy", "grpc_proxy")
@@ -118,6 +118,7 @@ class Environment:
         loaded = {name: variable for name, variable in loaded.items() if name not in project.unset}
         inherited = {**files, **loaded, **{name: Variable(value, SHELL) for name, value in shell.items()}}
         values = {name: variable.value or "" for name, variable in inherited.items()}
+        values |= self._preview_entries()
         well_known = select_names(inherited, self.patterns)
         for name, variable in inherited.items():
             is_from_cluster = name in self._cluster and name not in project.unset
@@ -136,10 +137,19 @@ class Environment:
             if decided.value != variable.value or is_exported:
                 self.changes[name] = decided
 
+    def _preview_entries(self) -> dict[str, str]:
+        """Returns `[env]`, expanded where the cluster's variables suffice. A port's host may be one of the entries."""
+        previews = dict(self._project.env)
+        for name, template in self._project.env.items():
+            with suppress(KeyError, ValueError):
+                previews[name] = expand(template, self._cluster)
+        return previews
+
     def _apply_entries(self, shell: Mapping[str, str]) -> dict[str, str]:
         """Expands `[env]`. Returns the shell's value of each entry that refers to itself."""
         project = self._project
         readable = _readable_variables(project, shell)
+        previews = self._preview_entries()
         expanded: dict[str, str] = {}
         for name, template in project.env.items():
             try:
@@ -153,7 +163,7 @@ class Environment:
                 continue
             except ValueError as error:
                 raise project.error(("env", name), f"{name}: {error}") from error
-            self.changes[name] = self._redirect(name, Variable(value, "[env]"), {**project.env, **expanded})
+            self.changes[name] = self._redirect(name, Variable(value, "[env]"), previews | expanded)
             expanded[name] = self.changes[name].value or ""
         if region := expanded.get("AWS_REGION") or expanded.get("AWS_DEFAULT_REGION"):
             for name in {"AWS_REGION", "AWS_DEFAULT_REGION"} - expanded.keys():  # Some SDKs read only one of the two.

@@ -31,7 +31,7 @@ from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 _LOCAL_NAMES = ("localhost", "127.0.0.1", "::1", "0.0.0.0")  # noqa: S104
 _ADDRESS = re.compile(r"(?<![\w.-])(?P<host>[\w.-]++|\[[0-9a-f:]++\]):(?P<port>[0-9]{1,5})\b")
 _URL_WITHOUT_PORT = re.compile(
-    rf"(?:jdbc:)?(?P<scheme>{SCHEME_PATTERN})[\w+]*+://(?:[^/@]*+@)?(?P<host>[\w.-]++|\[::1\])(?![^/?])"
+    rf"(?:\w++[:+])?(?P<scheme>{SCHEME_PATTERN})[\w+]*+://(?:[^/@]*+@)?(?P<host>[\w.-]++|\[::1\])(?![^/?])"
 )
 _KEYWORD_HOST = re.compile(r"\b(?:host|server)=([\w.-]++)", re.IGNORECASE)
 _KEYWORD_PORT = re.compile(r"(?<=\bport=)[0-9]{1,5}\b", re.IGNORECASE)
@@ -121,6 +121,9 @@ class OtherServers:
         if _PORT_NAME.search(name) and re.fullmatch("[0-9]{1,5}", value):
             host = variables.get(name.replace("PORT", "HOST")) or "localhost"
             return str(self._move(host, int(value)) or value)
+        if re.fullmatch(":[0-9]{1,5}", value):  # Go's clients connect to the local machine if the host is empty.
+            port = self._move("localhost", int(value[1:]))
+            return value if port is None else f":{port}"
         for secret, own_secret in self._secrets.items():
             value = value.replace(secret, own_secret)
         if url := _URL_WITHOUT_PORT.match(value):
@@ -128,7 +131,7 @@ class OtherServers:
             if self._move(url["host"], implied):
                 value = f"{url[0]}:{implied}{value[url.end() :]}"
         if keyword := _KEYWORD_HOST.search(value):  # As in `host=localhost port=5432`.
-            value = _KEYWORD_PORT.sub(lambda port: str(self._move(keyword[1], int(port[0])) or port[0]), value)
+            value = _KEYWORD_PORT.sub(lambda found: str(self._move(keyword[1], int(found[0])) or found[0]), value)
         return _ADDRESS.sub(self._rewrite_address, value)
 
     def names_own_address(self, value: str) -> bool:

@@ -27,6 +27,9 @@ def project(tmp_path, monkeypatch):
         ("QUEUE", "redis://localhost/2", "redis://127.0.0.1:7220/2"),
         ("QUEUE", "[::1]:6379,cache.example:6379", "127.0.0.1:7220,cache.example:6379"),
         ("QUEUE", "Host=localhost;Port=6379", "Host=localhost;Port=7220"),
+        ("QUEUE", ":6379", ":7220"),
+        ("QUEUE", ":8080", None),
+        ("QUEUE", "cache+redis://localhost/2", "cache+redis://127.0.0.1:7220/2"),
         ("QUEUE_PORT", "6379", "7220"),
         ("QUEUE", "mysql://localhost:3306/shop", None),
         ("QUEUE", "redis://notlocalhost:6379", None),
@@ -42,6 +45,19 @@ def test_only_the_address_of_a_replaced_server_changes(project, name, value, exp
 def test_the_port_of_another_host_stays(project):
     os.environ.update(QUEUE_HOST="cache.example", QUEUE_PORT="6379")
     assert decide(project, {}, SERVICES) == {}
+
+
+@pytest.mark.parametrize("port_entry", ["", 'QUEUE_PORT = "6379"'])
+def test_a_port_follows_a_host_that_env_leads_to_the_cluster(project, tmp_path, port_entry):
+    (tmp_path / ".env").write_text("QUEUE_HOST=queue\nQUEUE_PORT=6379\n")
+    project = parse_project(f'{FILE}\n[env]\n{port_entry}\nQUEUE_HOST = "${{ORRERY_HOST}}"', project.path)
+    assert decide(project, CLUSTER, SERVICES)["QUEUE_PORT"] == "7220"
+
+
+def test_the_local_development_file_wins(project, tmp_path):
+    (tmp_path / ".env.local").write_text("QUEUE=redis://localhost:6379/1\n")
+    (tmp_path / ".env.development.local").write_text("QUEUE=redis://localhost:6379/7\n")
+    assert decide(project, {}, SERVICES)["QUEUE"] == "redis://127.0.0.1:7220/7"
 
 
 def test_a_well_known_pair_in_a_dotenv_file_is_replaced(project, tmp_path):
