@@ -111,6 +111,14 @@ def test_a_user_without_root_reaches_neither_a_server_of_the_project_nor_a_tempo
             assert send_from(client, node_port, "EXISTS owner") in ("refused", ":0")
 
 
+def test_pytest_with_a_thread_and_without_root_names_a_remedy(foreign):
+    with checkout_without_root(foreign.port) as (checkout, as_user):
+        checkout.write("debugger.py", "import _thread, time; _thread.start_new_thread(time.sleep, (600,))")
+        command = *PYTEST, "-p", "debugger", "test_fixture.py"
+        assert "start it with `orrery run -- COMMAND`" in checkout.run(*as_user, *command).stderr
+        assert "1 passed" in checkout.output(*as_user, ORRERY, "run", "--", *command)
+
+
 def test_a_pytest_run_without_fixtures_starts_no_node(second_checkout):
     second_checkout.write("test_plain.py", TEST_WITHOUT_FIXTURES)
     assert "1 passed" in second_checkout.output(*PYTEST, "test_plain.py")
