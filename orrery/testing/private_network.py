@@ -8,6 +8,7 @@ This module is also part of the package in clients/pytest, so it must run on Pyt
 
 from __future__ import annotations
 
+import errno
 import signal
 import socket
 import sys
@@ -192,9 +193,14 @@ def _listen(host: str, port: int) -> socket.socket:
 
 def _forward(listener: socket.socket, network: _Network, address: tuple[str, int]) -> None:
     """Relays each connection to an address in another network, until the listener is shut down."""
-    with suppress(OSError):
-        while True:
+    while True:
+        try:
             client, _ = listener.accept()
+        except OSError as error:
+            if error.errno not in (errno.EMFILE, errno.ENFILE):
+                return
+            time.sleep(SCAN_INTERVAL_S)  # Other connections must release their descriptors first.
+        else:
             _start_thread(partial(_relay, client, network, address))
 
 

@@ -94,6 +94,25 @@ def test_only_the_servers_of_no_project_are_forwarded_and_the_console_is_publish
     assert client.returncode == 0
 
 
+def test_forwarding_resumes_after_too_many_connections(development, foreign):
+    script = f"""
+import resource, socket, time, program
+resource.setrlimit(resource.RLIMIT_NOFILE, (512, 512))
+connections = [socket.create_connection(("127.0.0.1", {foreign.port})) for _ in range(100)]
+time.sleep(1)
+for connection in connections:
+    connection.close()
+for _ in range(100):
+    try:
+        print(program.send("redis://127.0.0.1:{foreign.port}", "PING"))
+        break
+    except ConnectionError:
+        time.sleep(0.1)
+"""
+    limited = "prlimit", "--nofile=100:512"
+    assert "+PONG" in development.output(*limited, ORRERY, "run", "--", sys.executable, "-c", script)
+
+
 def test_a_user_without_root_reaches_neither_a_server_of_the_project_nor_a_temporary_cluster(foreign):
     print_node = ORRERY, "run", "--ports=redis=off", "--", "sh", "-c", "echo $REDIS_CLUSTER_NODES; cat"
     with (
