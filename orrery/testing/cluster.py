@@ -147,9 +147,15 @@ class Cluster:
             self.data_dir = self._request("create", claims_ports=True, **self._options)
         except PortConflictError as conflict:
             self.close()
+            threads = list(Path("/proc/self/task").glob("*"))  # A debugger hides its threads from `threading`.
             try:
                 network = enter_private_network(conflict)
             except OSError as error:
+                if len(threads) > 1 and os.geteuid() != 0:
+                    raise ClusterError(
+                        f"{conflict.reason}, and pytest cannot enter a private network, because a debugger or a "
+                        "plugin has started a thread; start it with `orrery run -- COMMAND`"
+                    ) from error
                 raise ClusterError(str(error)) from error
             self._start_controller(None)
             self.data_dir = self._request("create", **self._options)

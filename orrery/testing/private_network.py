@@ -129,7 +129,6 @@ def enter_private_network(conflict: PortConflictError) -> PrivateNetwork | None:
 
     If the system has none, it raises OSError with a message for the user, or returns None if none is required.
     """
-    has_threads = len(list(Path("/proc/self/task").glob("*"))) > 1  # A debugger hides its threads from `threading`.
     if threading.current_thread() is threading.main_thread():  # A process with other threads must have the privilege.
         acquire_privilege(enter_network_namespace)
     if sys.platform == "linux":
@@ -137,11 +136,6 @@ def enter_private_network(conflict: PortConflictError) -> PrivateNetwork | None:
             return PrivateNetwork(conflict)
     if not conflict.is_required:
         return None
-    if has_threads:
-        raise OSError(
-            f"{conflict.reason}, and this process cannot enter a private network, because a debugger or a plugin "
-            "has started a thread; start it with `orrery run -- COMMAND`"
-        )
     raise OSError(f"{conflict}. With Linux's user and network namespaces, both could run at once")
 
 
