@@ -162,7 +162,8 @@ def _run_command(command: str, options: dict[str, object], argv: Sequence[str]) 
             from orrery.project.other_project import reject_other_project
 
             reject_other_project(str(data_dir))
-        if command in STACK_COMMANDS and not options.get("admin") and not options.get("registry"):
+        has_other_source = any(options.get(name) for name in ("admin", "registry", "file"))
+        if command in STACK_COMMANDS and not has_other_source:
             from orrery.container.stack import forward_to_stack
 
             forward_to_stack(argv, cast("str", options["data_dir"]))

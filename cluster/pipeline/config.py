@@ -11,3 +11,6 @@ class RequestsSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     turns off the fast paths, which lowers throughput."""
     record_messages: bool = False
     """Whether the request log always includes error messages, which can quote values from a request."""
+    file: str = ""
+    """An existing file to which the node appends every request, without a size limit. `orrery run --requests` sets
+    it."""

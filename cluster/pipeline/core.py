@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
 from cluster.pipeline.caller import Caller
 from cluster.pipeline.counts import OperationCounts
 from cluster.pipeline.faults.rule import DELAY, DROP_REQUEST, ERROR_AFTER, ERROR_KINDS, NETWORK_KINDS, FaultKind
-from cluster.pipeline.log_entry import Role
+from cluster.pipeline.log_entry import LoggedStatement, Role
 from cluster.pipeline.names import clip_resource, format_resource
 from cluster.pipeline.outcomes import DENIED, OK, PARTIAL, REJECTED, Outcome
 from cluster.pipeline.permissions import PUBLIC, Permission, Resource, ResourceFinder
@@ -145,6 +145,10 @@ class ClientRequest(Caller):
     def is_internal(self) -> bool:
         """Whether the request is Orrery's own. A user with limited grants cannot hide by claiming so."""
         return self.user == INTERNAL or (self.user in ("", ROOT) and self.claims_internal)
+
+    def logged_statement(self) -> LoggedStatement | None:
+        """Returns the normalized statement of a request in a query language, or None."""
+        return None
 
     def add_resource(self, resource: Resource) -> None:
         """Records a name or range that the request uses. It must never be a value or a secret."""

@@ -72,6 +72,17 @@ def identity_digest(parts: Iterable[bytes]) -> str:
     return blake2b(b"\0".join(distinct), digest_size=8).hexdigest()
 
 
+class LoggedStatement(msgspec.Struct):
+    """A statement without its literals and comments."""
+
+    id: str
+    """A digest of the whole statement, which does not depend on its values or its layout."""
+    text: str
+    """The abbreviated statement, with `?` for each value. It is empty if the operation describes the statement."""
+    trace_id: str
+    """The application's trace, if sqlcommenter has added a `traceparent`, or empty."""
+
+
 class LogEntry(msgspec.Struct, kw_only=True):
     """One request. It contains no values, bodies or credentials, except that `message` can quote a value."""
 
@@ -104,6 +115,10 @@ class LogEntry(msgspec.Struct, kw_only=True):
     """The injected fault as a rule names it, such as `error=SlowDown`, or empty."""
     warning: str = ""
     """A description of doubtful input that was accepted, such as an unknown field, or empty."""
+    is_poll: bool = False
+    """Whether the request has asked for new messages or events."""
+    statement: LoggedStatement | msgspec.UnsetType = msgspec.UNSET
+    """Present only for a request in a query language."""
     hints: FaultHints | msgspec.UnsetType = msgspec.UNSET
     """Present only if a reader has asked for the detail `hints`."""
 

@@ -16,6 +16,7 @@ from cluster.pipeline.names import clip_name, format_resource
 from cluster.pipeline.outcomes import DENIED, ERRORS, OK, PARTIAL
 from cluster.pipeline.spans import SpanNames
 from runtime import Clock
+from runtime.real.shared_log import SharedLog
 
 BUFFER_BYTES_MAX = 8 << 20
 """The maximum size of the encoded entries, which holds about 25,000 typical ones. The oldest are overwritten."""
@@ -41,6 +42,8 @@ class RequestLog(Interceptor):
         self._incarnation = f"{clock.wall_s():.6f}"
         self._entries: deque[bytes] = deque()
         self._bytes = 0
+        self._file = SharedLog(section.file) if section.file else None
+        """The copy for `orrery run --requests`. Polling would miss the last entries of a node that a reset kills."""
         self._end = 0
         """The number of the next entry. Entries are numbered from 0."""
         self._leases: dict[str, tuple[asyncio.TimerHandle, frozenset[Detail]]] = {}
@@ -52,7 +55,7 @@ class RequestLog(Interceptor):
 
     @property
     def is_recording(self) -> bool:
-        return self._section.record or bool(self._leases)
+        return self._section.record or self._file is not None or bool(self._leases)
 
     def record_for(self, reader: str, duration_s: float, details: frozenset[Detail] = frozenset()) -> None:
         """Records for `duration_s` from now on behalf of a reader. It replaces the reader's earlier lease."""
@@ -69,6 +72,8 @@ class RequestLog(Interceptor):
     def close(self) -> None:
         for reader in tuple(self._leases):
             self._end_lease(reader)
+        if self._file is not None:
+            self._file.close()
 
     def _end_lease(self, reader: str) -> None:
         if (lease := self._leases.pop(reader, None)) is not None:
@@ -94,6 +99,7 @@ class RequestLog(Interceptor):
             self._spans.record_root_span(request)
         operation = request.operation
         is_write = operation.is_write if request.is_write is None else request.is_write
+        support = operation.protocol.fault_support
         entry = LogEntry(
             time=round(request.started_s + self._read_wall_offset_s(), 6),
             node=self._node,
@@ -114,9 +120,13 @@ class RequestLog(Interceptor):
             ends_stream=request.ends_stream,
             fault=str(request.fault or ""),
             warning=clip_name(request.warning, MESSAGE_CHARACTERS_MAX),
+            is_poll=request.is_long_poll if support is None else support.is_poll(request),
+            statement=request.logged_statement() or msgspec.UNSET,
             hints=_hints_of(request) if "hints" in self._details else msgspec.UNSET,
         )
         encoded = _encode(entry)
+        if self._file is not None:
+            self._file.append(encoded)
         self._entries.append(encoded)
         self._end += 1
         self._bytes += len(encoded)

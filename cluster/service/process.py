@@ -130,7 +130,9 @@ class Process:
         span_names = SpanNames(self.tracer)
         self.pipeline.install(request_metrics)
         self.pipeline.install(span_names)
-        requests = RequestsSection(record=True, record_messages=True) if self.dev.request_log else config.requests
+        requests = config.requests
+        if self.dev.request_log:
+            requests = RequestsSection(record=True, record_messages=True, file=requests.file)
         self.request_log = RequestLog(self.pipeline, span_names, runtime.clock, config.node, requests)
         self.faults = FaultPages(
             self.pipeline,

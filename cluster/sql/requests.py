@@ -9,7 +9,7 @@ from cluster.pipeline import OK, ClientRequest, Operation, Pipeline
 from cluster.pipeline.core import UNKNOWN, FaultSupport
 from cluster.pipeline.counts import OperationCounts
 from cluster.pipeline.faults.rule import FaultKind
-from cluster.pipeline.log_entry import Role
+from cluster.pipeline.log_entry import LoggedStatement, Role
 from cluster.pipeline.metrics import BUCKETS_S, RequestMetrics
 from cluster.pipeline.request_pattern import RequestPattern
 from cluster.sql.statements import ROW_WRITES, VERBS, WRITES, Statement, Table
@@ -41,6 +41,11 @@ class StatementRequest(ClientRequest):
     is_idempotent = True
     finished: asyncio.Event | None = None
     """Set when the request has finished. Only a request that can get a fault has it."""
+
+    def logged_statement(self) -> LoggedStatement | None:
+        identity, text = self.statement.normalized
+        trace_id = self.statement.trace_id
+        return LoggedStatement(identity, text, trace_id) if text or trace_id else None
 
 
 class SqlProtocol(FaultSupport):

@@ -2,13 +2,15 @@
 
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import islice, pairwise
 from operator import itemgetter
 from typing import NamedTuple
 
 from cluster.pipeline.core import UNKNOWN
+from cluster.sql.identity import LITERAL, NormalizedStatement, TokenMatcher, normalize
+from net.trace_context import parse_trace_context
 
 ROW_WRITES = frozenset({"INSERT", "UPDATE", "DELETE", "MERGE"})
 WRITES = ROW_WRITES | set("ALTER CALL COMMENT CREATE DO DROP GRANT IMPORT NOTIFY REFRESH REVOKE TRUNCATE".split())  # noqa: SIM905
@@ -19,8 +21,6 @@ VERBS = WRITES | set(
 )
 CACHED_BYTES_MAX = 4096
 STATEMENTS_MAX = 256
-LITERAL = "'"
-"""The word that stands for a string or a number."""
 
 _SYNONYMS = {"END": "COMMIT", "START": "BEGIN", "ABORT": "ROLLBACK", "VALUES": "SELECT", "TABLE": "SELECT"}
 _QUERIES = ROW_WRITES | {"SELECT", "VALUES", "TABLE"}
@@ -31,6 +31,10 @@ _LEVEL_DISTANCE = 40
 _TABLE_WORDS = 12
 """The number of words that are searched for a table's name, including the keywords and schemas before it."""
 _COMMENT_MARK = re.compile(rb"/\*|\*/")
+_TRACEPARENT = re.compile(rb"traceparent='([-0-9a-f]{55})'")
+_NOT_NORMALIZED = NormalizedStatement()
+_VERBS_WITHOUT_TEXT = frozenset({"CLOSE", "DEALLOCATE", "FETCH", "MOVE", "RELEASE", "SAVEPOINT"})
+"""The verbs whose statements differ only in a name that the driver generates."""
 _NAME = re.compile(r'[^\W\d]|".+"\Z')
 
 
@@ -38,7 +42,7 @@ _NAME = re.compile(r'[^\W\d]|".+"\Z')
 class Syntax:
     """The parts of the language that differ between servers."""
 
-    match_token: Callable[[bytes, int], re.Match[bytes] | None]
+    match_token: TokenMatcher
     """Skips spaces and line comments, and matches one token as the group `literal`, `word` or `other`."""
     match_plain_rows: Callable[[bytes, int], re.Match[bytes] | None]
     """Matches the rows of VALUES that have only constants and parameters, except the last. Bulk inserts skip them."""
@@ -76,8 +80,10 @@ class Statement:
     """The name in PREPARE or EXECUTE."""
     body: bytes = b""
     """The statement in PREPARE."""
-    text: bytes = field(default=b"", repr=False)
-    """The source of a statement that can access rows. It contains literals, so only its identity may be logged."""
+    normalized: NormalizedStatement = _NOT_NORMALIZED
+    """The form that may be logged. It is empty unless the statement can access rows."""
+    trace_id: str = ""
+    """The trace that sqlcommenter's `traceparent` names, in a comment before or after the query."""
 
 
 def scan(query: bytes, syntax: Syntax) -> tuple[Statement, ...]:
@@ -98,8 +104,25 @@ def isolation_level(text: str) -> str:
 
 
 def _scan(query: bytes, syntax: Syntax) -> tuple[Statement, ...]:
-    statements = islice(split_statements(query, syntax), STATEMENTS_MAX)
-    return tuple(_describe(query, words, offsets, syntax) for words, offsets in statements)
+    parts = list(islice(split_statements(query, syntax), STATEMENTS_MAX))
+    statements = [_describe(query, words, offsets, syntax) for words, offsets in parts]
+    if parts and b"traceparent" in query:
+        _, first_offsets = parts[0]
+        _, last_offsets = parts[-1]
+        trace_id = _find_trace_id(query, first_offsets[0], last_offsets[-2], syntax)
+        statements = [replace(statement, trace_id=trace_id) for statement in statements]
+    return tuple(statements)
+
+
+def _find_trace_id(query: bytes, first_offset: int, last_offset: int, syntax: Syntax) -> str:
+    """Returns the trace ID before the first token or after the last one, where no literal is, or an empty string."""
+    last_token = syntax.match_token(query, last_offset)
+    assert last_token is not None
+    match = _TRACEPARENT.search(query, 0, first_offset) or _TRACEPARENT.search(query, last_token.end())
+    if match is None:
+        return ""
+    context = parse_trace_context(match[1].decode())
+    return context.trace_id if context else ""
 
 
 _scan_cached = lru_cache(maxsize=1024)(_scan)
@@ -165,7 +188,7 @@ def _describe(query: bytes, words: list[str], offsets: list[int], syntax: Syntax
     offset = offsets[0]
     end = offsets[-1]
     if verb in _QUERIES or verb in ("WITH", "("):
-        return _describe_query(words, offset, query[offset:end], syntax)
+        return _describe_query(words, offset, normalize(query, words, offsets, syntax.match_token), syntax)
     if verb in ("COMMIT", "ROLLBACK"):
         is_prepared = "PREPARED" in words
         ends_transaction = not is_prepared and "TO" not in words
@@ -192,10 +215,13 @@ def _describe(query: bytes, words: list[str], offsets: list[int], syntax: Syntax
         tables = _table_at(words, words.index("TABLE"))
     is_load = verb == "COPY" and words[1:2] != ["("] and "FROM" in words
     is_write = is_load or verb in WRITES
-    return Statement(verb, offset, tables, is_write=is_write, is_idempotent=not is_load, text=query[offset:end])
+    normalized = normalize(query, words, offsets, syntax.match_token)
+    if verb in _VERBS_WITHOUT_TEXT:
+        normalized = normalized._replace(text="")
+    return Statement(verb, offset, tables, is_write=is_write, is_idempotent=not is_load, normalized=normalized)
 
 
-def _describe_query(words: list[str], offset: int, text: bytes, syntax: Syntax) -> Statement:
+def _describe_query(words: list[str], offset: int, normalized: NormalizedStatement, syntax: Syntax) -> Statement:
     """Describes a query or a write of rows. Its verb is that of the first clause in the fewest parentheses."""
     verb = UNKNOWN
     verb_depth = len(words)
@@ -242,7 +268,7 @@ def _describe_query(words: list[str], offset: int, text: bytes, syntax: Syntax) 
     tables = tuple(dict.fromkeys(written)) if written else _outermost_table(read, aliases)
     is_idempotent = not accumulates and inserts <= words.count("CONFLICT")
     is_write = bool(written) or syntax.calls_writing_function(words, aliases)
-    return Statement(verb, offset, tables, is_write=is_write, is_idempotent=is_idempotent, text=text)
+    return Statement(verb, offset, tables, is_write=is_write, is_idempotent=is_idempotent, normalized=normalized)
 
 
 def _outermost_table(read: list[tuple[int, Table]], aliases: set[str]) -> tuple[Table, ...]:

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from hashlib import blake2b
 from heapq import nlargest
+from operator import attrgetter
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -18,6 +19,8 @@ from orrery.requests.cluster_log import ClusterLog, local_nodes
 from orrery.requests.follower import LEASE_S
 from orrery.requests.formatting import displayed_time
 from orrery.requests.node_log import Lease, NodeLog
+from orrery.requests.repetitions import Execution
+from orrery.requests.summary import Summary, summarize, to_executions
 from plugin.admin_client import Unreachable
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
@@ -26,6 +29,9 @@ POLL_INTERVAL_S = 0.5
 BATCH_ENTRIES_MAX = 1000
 BATCH_BYTES_MAX = 2 << 20
 THREADS_MAX = 8
+SUMMARY_REQUESTS_MAX = 20_000
+"""The number of latest requests that a summary covers. It is computed again after each poll with new requests."""
+SUMMARY_ROWS_MAX = 500
 
 
 class RequestFilter(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -34,11 +40,15 @@ class RequestFilter(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     pattern: str = ""
     """`PROTOCOL[:OPERATION[:RESOURCE]]`, as for `orrery requests`."""
     contains: str = ""
-    """A part of a resource, user, node, client address, error or fault, regardless of case."""
+    """A part of a resource, statement, trace ID, user, node, client address, error or fault, regardless of case."""
     errors: bool = False
     """Whether only the requests with an error or a fault are selected."""
     messages: bool = False
     """Whether the nodes also record error messages, which can quote values."""
+    summary: bool = False
+    """Whether the batches have a summary instead of entries."""
+    no_polling: bool = False
+    """Whether the summary excludes polls."""
 
 
 class RequestBatch(msgspec.Struct, frozen=True):
@@ -52,6 +62,32 @@ class RequestBatch(msgspec.Struct, frozen=True):
     """The number of entries that nodes overwrote before they were read."""
     missing_nodes: list[str]
     """The nodes that are down or do not respond."""
+    summary: Summary | None = None
+    """The summary of the stream's requests, if it is wanted and has changed. `omitted` then counts from the start."""
+
+
+class _SummaryWindow:
+    """The latest matching requests of one stream."""
+
+    def __init__(self, *, excludes_polling: bool) -> None:
+        self._excludes_polling = excludes_polling
+        self._executions: list[Execution] = []
+        self._is_summarized = False
+        self.omitted = 0
+
+    def update(self, entries: list[LogEntry]) -> Summary | None:
+        """Adds entries, and returns the summary with its first rows, or None if it has not changed."""
+        if self._is_summarized and not entries:
+            return None
+        self._is_summarized = True
+        self._executions += to_executions(entries)
+        self._executions.sort(key=attrgetter("time"))
+        self.omitted += max(0, len(self._executions) - SUMMARY_REQUESTS_MAX)
+        del self._executions[:-SUMMARY_REQUESTS_MAX]
+        summary = summarize(self._executions, excludes_polling=self._excludes_polling)
+        del summary.groups[SUMMARY_ROWS_MAX:]
+        del summary.traces[SUMMARY_ROWS_MAX:]
+        return summary
 
 
 class RequestStreams:
@@ -74,11 +110,14 @@ class RequestStreams:
                 await asyncio.to_thread(cluster.open)
             except OperatorError as error:
                 raise HttpError(400 if error.code == 2 else 503, str(error)) from error
+        window = _SummaryWindow(excludes_polling=wanted.no_polling)
         while True:
-            yield await asyncio.to_thread(self._poll, cluster, pattern, wanted)
+            yield await asyncio.to_thread(self._poll, cluster, pattern, wanted, window)
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    def _poll(self, cluster: ClusterLog, pattern: RequestPattern, wanted: RequestFilter) -> RequestBatch:
+    def _poll(
+        self, cluster: ClusterLog, pattern: RequestPattern, wanted: RequestFilter, window: _SummaryWindow
+    ) -> RequestBatch:
         cluster.refresh_nodes()
         states = self._directory.require_state().nodes
         running = {name for name, node in states.items() if node.is_active}
@@ -100,6 +139,9 @@ class RequestStreams:
             latest += entries
             matches += count
             overwritten += cluster.nodes[name].overwritten
+        if wanted.summary:
+            summary = window.update(latest)
+            return RequestBatch({}, window.omitted, overwritten, sorted(missing_nodes), summary)
         encoded, count = _encode_latest(latest)
         return RequestBatch(encoded, matches - count, overwritten, sorted(missing_nodes))
 
@@ -109,7 +151,8 @@ def _read_latest(
 ) -> tuple[list[LogEntry], int]:
     """Returns a node's latest new entries that match, and the number of all that match. Raises Unreachable."""
     entries = [entry for entry in node.read(lease) if _matches(entry, pattern, wanted)]
-    return entries[-BATCH_ENTRIES_MAX:], len(entries)
+    latest = entries if wanted.summary else entries[-BATCH_ENTRIES_MAX:]
+    return latest, len(entries)
 
 
 def _matches(entry: LogEntry, pattern: RequestPattern, wanted: RequestFilter) -> bool:
@@ -118,7 +161,8 @@ def _matches(entry: LogEntry, pattern: RequestPattern, wanted: RequestFilter) ->
     if wanted.contains:
         request = (f"{entry.protocol}:{entry.operation}", *entry.resources, entry.user, entry.node, entry.connection)
         result = (entry.outcome, entry.code, entry.denial, entry.message, entry.warning, entry.fault, entry.trace_id)
-        if wanted.contains.lower() not in "\n".join(request + result).lower():
+        statement = (entry.statement.text, entry.statement.trace_id) if entry.statement else ()
+        if wanted.contains.lower() not in "\n".join(request + result + statement).lower():
             return False
     return pattern.matches(entry.protocol, entry.operation, entry.resources)
 

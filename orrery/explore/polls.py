@@ -8,12 +8,12 @@ from cluster.pipeline.log_entry import LogEntry, Role
 from orrery.explore.interruptions.points import find_positions
 from orrery.explore.observation import Observation
 from orrery.explore.planning import action_of, hints_of, is_same_request, is_significant
+from orrery.requests.repetitions import POLL_INTERVAL_S_MIN
 
 POLLS_MIN = 3
 """The number of equal requests that indicates a worker's loop."""
 IDLE_POLLS_MIN = 2
 """The number of requests without work that distinguishes a poll from a retry, or from a loop over data."""
-POLL_INTERVAL_S_MIN = 0.05
 _CLAIMING_STATEMENTS = frozenset({Role.QUERY, Role.UPDATE})
 _CLAIMING_OPERATIONS = _CLAIMING_STATEMENTS | {Role.CLAIM, Role.COMMIT, Role.SCRIPT}
 """The operations that can claim a job, and that the log can show as writes although they have found none."""

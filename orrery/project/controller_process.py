@@ -14,6 +14,7 @@ from orrery.project.private_hosts import NO_NAMESPACE, cover_hosts_file, read_ho
 from orrery.testing.namespaces import MountNamespace
 from orrery.testing.private_network import PortConflictError, enter_private_network
 from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
 from runtime.terminal import print_error
 
 
@@ -48,7 +49,13 @@ class ControllerProcess:
         )
 
     def start_cluster(
-        self, *, port_base: int | str | None, timeout: float, console: bool = False, **options: object
+        self,
+        *,
+        port_base: int | str | None,
+        timeout: float,
+        console: bool = False,
+        saves_requests: bool = False,
+        **options: object,
     ) -> dict[str, str]:
         """Starts a cluster with the options of `add_cluster_arguments`, and returns the environment for commands.
 
@@ -73,6 +80,8 @@ class ControllerProcess:
             self.data_dir = self.request("create", **options)
         if self._host_names:
             self._add_host_names()
+        if saves_requests:
+            ClusterDirectory(self.data_dir).requests_file.touch(0o600)
         self.request("up")
         if console:
             url = self.request("start_console")
@@ -124,7 +133,6 @@ class ControllerProcess:
             self._process.communicate()
         if self.data_dir and Path(self.data_dir).exists():  # The controller was killed.
             from orrery.cli.commands import down
-            from plugin.local.state import ClusterDirectory
 
             with redirect_stdout(sys.stderr):
                 down(ClusterDirectory(self.data_dir))

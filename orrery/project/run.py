@@ -56,10 +56,15 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         "--test", metavar="NODE_ID", help="with --fault, run only this test of pytest or of a Node runner"
     )
     command.add_argument("--console", action="store_true", help="serve the web console while the command runs")
+    command.add_argument(
+        "--requests", metavar="FILE", help="save the command's requests, for `orrery requests --file FILE --summary`"
+    )
     command.add_argument("argv", nargs=argparse.REMAINDER, metavar="COMMAND", help="the command and its arguments")
 
 
-def run(argv: list[str], faults: list[str], test: str | None, console: bool, **options: Any) -> int:
+def run(
+    argv: list[str], faults: list[str], test: str | None, console: bool, requests: str | None, **options: Any
+) -> int:
     """Starts the cluster, runs the command, deletes the cluster, and returns the command's exit code."""
     argv = argv[1:] if argv[:1] == ["--"] else argv
     if not argv:
@@ -72,12 +77,19 @@ def run(argv: list[str], faults: list[str], test: str | None, console: bool, **o
         os.dup2(descriptor, 2)
         os.set_inheritable(descriptor, descriptor == 2)
     acquire_hosts_privilege()
+    saver = None
+    if requests is not None:
+        from orrery.requests.saved_log import LogSaver
+
+        saver = LogSaver(requests)
     for number in FORWARDED:
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, _exit_on_signal)
     controller = ControllerProcess()
     try:
-        environment = controller.start_cluster(console=console, **options)
+        environment = controller.start_cluster(console=console, saves_requests=saver is not None, **options)
+        if saver is not None:
+            saver.start(ClusterDirectory(controller.data_dir))
         environment |= terraform_variables(argv, environment)
         if faults:
             from orrery.explore.replay import Replay
@@ -87,6 +99,8 @@ def run(argv: list[str], faults: list[str], test: str | None, console: bool, **o
                 replay.print_hits()
         else:
             code = _run_command(argv, environment, controller, None)
+        if saver is not None:
+            saver.save(ClusterDirectory(controller.data_dir))
         if code:
             _print_failed_requests(controller)
         return code

@@ -1,7 +1,9 @@
 """`orrery requests`: prints the requests that clients have sent to any node, in time order."""
 
 import argparse
+from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
+from itertools import chain
 
 from cluster.pipeline.log_entry import RECORD_S_MAX
 from cluster.pipeline.request_pattern import RequestPattern
@@ -9,7 +11,8 @@ from orrery.requests.cluster_log import ClusterLog, local_nodes, remote_nodes
 from orrery.requests.follower import Follower
 from orrery.requests.formatting import format_node_count
 from orrery.requests.node_log import Lease, NodeLog
-from orrery.requests.printer import EntryPrinter
+from orrery.requests.printer import EntryPrinter, warn_if_overwritten
+from orrery.requests.saved_log import read_saved_log
 from plugin.arguments import add_data_dir
 from plugin.errors import OperatorError
 from plugin.local.nodes import require_running_cluster
@@ -18,6 +21,7 @@ from runtime.durations import parse_duration
 from runtime.terminal import print_error
 
 DEFAULT_LINES = 100
+DEFAULT_GROUPS = 20
 THREADS_MAX = 64
 
 
@@ -33,6 +37,11 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     mode = command.add_mutually_exclusive_group()
     mode.add_argument("-f", "--follow", action="store_true", help="record, and keep printing new requests")
     mode.add_argument("--record", metavar="DURATION", help="record in the background, such as 10m; 0 stops")
+    mode.add_argument(
+        "--summary", action="store_true", help="group the requests by statement or key pattern, and mark N+1 loops"
+    )
+    command.add_argument("--no-polling", action="store_true", help="with --summary, exclude polls and heartbeats")
+    command.add_argument("--file", help="with --summary, read a file of `orrery run --requests` instead of a cluster")
     command.add_argument("--errors", action="store_true", help="print only the requests that had an error or a fault")
     command.add_argument(
         "--messages", action="store_true", help="also record error messages, which can quote values from a request"
@@ -41,7 +50,11 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         "--trace", action="store_true", help="also record a span for each request, and print the trace IDs"
     )
     command.add_argument(
-        "--lines", metavar="N", type=int, help=f"earlier requests to print (default: {DEFAULT_LINES}, with --follow 0)"
+        "--lines",
+        metavar="N",
+        type=int,
+        help=f"earlier requests to print (default: {DEFAULT_LINES}, with --follow 0), or groups with --summary"
+        f" (default: {DEFAULT_GROUPS})",
     )
     command.add_argument("--json", dest="as_json", action="store_true", help="print one JSON object per line")
     command.add_argument("--admin", metavar="HOST:PORT,...", help="the admin ports of another cluster's nodes")
@@ -52,6 +65,9 @@ def run(
     filters: list[str],
     follow: bool,
     record: str | None,
+    summary: bool,
+    no_polling: bool,
+    file: str | None,
     errors: bool,
     messages: bool,
     trace: bool,
@@ -68,8 +84,14 @@ def run(
         raise OperatorError(str(error), code=2) from error
     if lines is not None and lines < 0:
         raise OperatorError("--lines must not be negative", code=2)
+    if not summary and (no_polling or file is not None):
+        raise OperatorError(f"{'--no-polling' if no_polling else '--file'} needs --summary", code=2)
+    groups_max = DEFAULT_GROUPS if lines is None else lines
     details = ",".join(name for name, is_wanted in (("messages", messages), ("traces", trace)) if is_wanted)
     printer = EntryPrinter(patterns, only_errors=errors, as_json=as_json, shows_traces=trace)
+    if file is not None:
+        printer.print_summary(read_saved_log(file), groups_max, excludes_polling=no_polling)
+        return 0
     with ThreadPoolExecutor(THREADS_MAX) as pool:
         if not admin:
             directory = ClusterDirectory(data_dir)
@@ -81,7 +103,13 @@ def run(
             printer.suggests_messages = not messages
             return Follower(cluster, printer, details).run(lines or 0)
         if record_s is None:
-            _print_recent(cluster, printer, DEFAULT_LINES if lines is None else lines)
+            entries = cluster.on_selected_nodes(NodeLog.read)
+            if summary:
+                printer.print_summary(chain.from_iterable(entries.values()), groups_max, excludes_polling=no_polling)
+                warn_if_overwritten(entries, cluster.nodes)
+            else:
+                printer.print_last(DEFAULT_LINES if lines is None else lines, entries, cluster.nodes)
+            _warn_if_off(cluster, entries)
         else:
             lease = Lease("record", record_s, details)
             count = len(cluster.on_selected_nodes(lambda node: node.renew(lease)))
@@ -100,12 +128,10 @@ def _parse_record_s(text: str) -> float:
     return seconds
 
 
-def _print_recent(cluster: ClusterLog, printer: EntryPrinter, lines: int) -> None:
-    entries = cluster.on_selected_nodes(NodeLog.read)
-    printer.print_last(lines, entries, cluster.nodes)
-    idle = [name for name in entries if not cluster.nodes[name].was_recording]
+def _warn_if_off(cluster: ClusterLog, names: Collection[str]) -> None:
+    idle = [name for name in names if not cluster.nodes[name].was_recording]
     if idle:
-        where = "" if len(idle) == len(entries) else f" on {', '.join(idle)}"
+        where = "" if len(idle) == len(names) else f" on {', '.join(idle)}"
         print_error(
             f"the request log is off{where}; run `orrery requests --follow` or `orrery requests --record 10m`,"
             " and then send the requests"

@@ -5,8 +5,12 @@ import sys
 from datetime import datetime
 
 from cluster.pipeline.log_entry import LogEntry
-from runtime.terminal import colourize, escape_unprintable
+from orrery.requests.summary import Group, Summary, Trace
+from runtime.terminal import colourize, escape_unprintable, format_table
 
+TRACES_SHOWN_MAX = 10
+
+_TOTALS = ("COUNT", "TOTAL", "SLOWEST")
 _COLOURS = {"ok": "green", "received": "dim", "cancelled": "dim", "denied": "red", "failed": "red"}
 
 
@@ -36,6 +40,41 @@ def displayed_time(entry: LogEntry) -> float:
 def format_node_count(count: int) -> str:
     """Returns a number of nodes with its noun."""
     return "1 node" if count == 1 else f"{count} nodes"
+
+
+def format_summary(summary: Summary, groups_max: int) -> str:
+    """Returns the tables of the groups and the traces. It shows the first `groups_max` groups, and each N+1 loop."""
+    rows = []
+    shown = [group for rank, group in enumerate(summary.groups) if rank < groups_max or group.n_plus_one]
+    for group in shown:
+        request = group.text if group.is_statement else f"{group.protocol}:{group.operation} {group.text}"
+        loop = group.n_plus_one
+        if loop is None:
+            rows.append([*_format_totals(group), "polling" if group.is_polling else "", request])
+        else:
+            rows.append([*_format_totals(group), "N+1", request])
+            rows.append(["", "", "", "", f"  {loop.repetitions} times after {loop.source}"])
+    sections = [format_table((*_TOTALS, "NOTE", "REQUEST"), rows, sys.stdout)] if rows else []
+    totals = [f"Requests: {summary.count}.", _format_shown("Groups", len(shown), len(summary.groups))]
+
+    if summary.traces:
+        rows = []
+        for trace in summary.traces[:TRACES_SHOWN_MAX]:
+            repeated = f"{trace.most_repeated_count} times {trace.most_repeated}"
+            rows.append([*_format_totals(trace), trace.trace_id, repeated])
+        sections.append(format_table((*_TOTALS, "TRACE", "MOST REPEATED"), rows, sys.stdout))
+        totals.append(_format_shown("Traces", len(rows), len(summary.traces)))
+    if summary.excluded_polls:
+        totals.append(f"Excluded polls: {summary.excluded_polls}.")
+    return "\n\n".join([*sections, " ".join(totals)])
+
+
+def _format_totals(row: Group | Trace) -> list[str]:
+    return [f"{row.count:>5}", f"{_format_duration(row.total_s):>8}", f"{_format_duration(row.slowest_s):>8}"]
+
+
+def _format_shown(name: str, shown_count: int, count: int) -> str:
+    return f"{name}: {count}." if shown_count == count else f"{name}: {shown_count} shown of {count}."
 
 
 def _cause(entry: LogEntry) -> str:

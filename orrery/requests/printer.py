@@ -11,8 +11,9 @@ import msgspec
 from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.outcomes import ERRORS
 from cluster.pipeline.request_pattern import RequestPattern
-from orrery.requests.formatting import displayed_time, format_entry
+from orrery.requests.formatting import displayed_time, format_entry, format_summary
 from orrery.requests.node_log import NodeLog
+from orrery.requests.summary import summarize, to_executions
 from runtime.terminal import print_error
 
 
@@ -39,14 +40,13 @@ class EntryPrinter:
         selected = self._select(chain.from_iterable(entries.values()))[-count:]
         self._print_selected(selected)
         start_s = displayed_time(selected[0]) if len(selected) == count else -math.inf
-        for name, kept in entries.items():
-            overwritten = nodes[name].overwritten
-            kept_from_s = min(map(displayed_time, kept), default=math.inf)
-            if overwritten and start_s < kept_from_s:
-                print_error(
-                    f"warning: the log is incomplete: {name} overwrote {overwritten} requests; "
-                    "`orrery requests --follow` prints them as they arrive"
-                )
+        warn_if_overwritten(entries, nodes, start_s)
+
+    def print_summary(self, entries: Iterable[LogEntry], groups_max: int, *, excludes_polling: bool) -> None:
+        """Prints the summary of the matching entries. The JSON form has all groups."""
+        executions = to_executions(filter(self._matches, entries))
+        summary = summarize(executions, excludes_polling=excludes_polling)
+        print(_to_json(summary) if self.as_json else format_summary(summary, groups_max))
 
     def _select(self, entries: Iterable[LogEntry]) -> list[LogEntry]:
         return sorted(filter(self._matches, entries), key=displayed_time)
@@ -69,6 +69,24 @@ class EntryPrinter:
 
     def _format(self, entry: LogEntry) -> str:
         if self.as_json:
-            # Unlike msgspec, this escapes the control characters outside ASCII, which terminals also interpret.
-            return json.dumps(msgspec.to_builtins(entry), separators=(",", ":"))
+            return _to_json(entry)
         return format_entry(entry, self.node_width, shows_traces=self.shows_traces)
+
+
+def warn_if_overwritten(
+    entries: Mapping[str, list[LogEntry]], nodes: Mapping[str, NodeLog], start_s: float = -math.inf
+) -> None:
+    """Warns of each node that may have overwritten requests from `start_s` on, before its first read."""
+    for name, kept in entries.items():
+        overwritten = nodes[name].overwritten
+        kept_from_s = min(map(displayed_time, kept), default=math.inf)
+        if overwritten and start_s < kept_from_s:
+            print_error(
+                f"warning: the log is incomplete: {name} overwrote {overwritten} requests; "
+                "`orrery requests --follow` prints them as they arrive"
+            )
+
+
+def _to_json(value: msgspec.Struct) -> str:
+    # Unlike msgspec, this escapes the control characters outside ASCII, which terminals also interpret.
+    return json.dumps(msgspec.to_builtins(value), separators=(",", ":"))

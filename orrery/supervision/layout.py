@@ -78,6 +78,8 @@ def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) 
     extra_settings |= dev_mode_settings(directory, state) | {"faults.enabled": True}
     if directory.processes_dir.exists():
         extra_settings["faults.processes_dir"] = str(directory.processes_dir)
+    if directory.requests_file.exists():
+        extra_settings["requests.file"] = str(directory.requests_file)
     if has_service_module(node.service.name, "operations.layout"):
         module = import_service_module(node.service.name, "operations.layout")
         extra_settings |= module.layout_settings(directory, state)

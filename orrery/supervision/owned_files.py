@@ -56,6 +56,7 @@ def _patterns() -> dict[str, list[str]]:
             "orrery-init-pending",
             "orrery-processes",
             "orrery-project.json",
+            "orrery-requests*",
             "orrery-sites",
             KAFKA_ADDRESS_FILE,
             SESSION_DATA,

@@ -134,6 +134,8 @@ class ClusterDirectory:
         """The file that lists processes with the inode and path of the directory in which they were started."""
         self.processes_dir = self.root / "config" / "orrery-processes"
         """The directory that records which processes a fault rule may kill. Only a command's cluster has it."""
+        self.requests_file = self.root / "config" / "orrery-requests"
+        """The file to which the nodes append their requests. Only a cluster of `orrery run --requests` has it."""
         self.sites_dir = self.root / "config" / "orrery-sites"
         """The directory with a link to each directory that `orrery gateway apps add --static` has published."""
         own_entries = ("state.json", "lock", "temporary", "secrets", "config", "data", "logs", "chaos")

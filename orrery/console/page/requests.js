@@ -7,6 +7,7 @@ import { clock, count, make, seconds } from "./dom.js";
 import { filterBar } from "./forms.js";
 import { DataList, workspace } from "./list.js";
 import { RequestFaults } from "./request_faults.js";
+import { RequestSummary } from "./request_summary.js";
 import { withTabLock } from "./streams.js";
 
 const KEPT_MAX = 1000;
@@ -21,6 +22,8 @@ const FILTERS = [
   { name: "contains", label: "Contains", placeholder: "resource, user, node or error" },
   { name: "errors", label: "Only errors and faults", type: "checkbox" },
   { name: "messages", label: "Record error messages", type: "checkbox", title: "Error messages can quote values from a request." },
+  { name: "summary", label: "Summary", type: "checkbox", title: "Groups the requests by statement or key pattern, and marks N+1 loops." },
+  { name: "no_polling", label: "Exclude polling", type: "checkbox" },
 ];
 
 const timeOf = entry => entry.ends_stream ? entry.time + entry.duration_s : entry.time;
@@ -42,9 +45,10 @@ function factsOf(entry) {
   return [
     ["Time", new Date(entry.time * 1000).toLocaleDateString("en-CA") + ` ${formatTime(entry.time)}`],
     ["Resources", entry.resources.length && make("ol", {}, ...resourcesOf(entry).map(each => make("li", {}, make("bdi", { className: "resources" }, each))))],
+    ["Statement", entry.statement?.text && make("bdi", { className: "resources" }, displayLogged(entry.statement.text))],
     ["Outcome", entry.outcome + (entry.ends_stream ? " (end of the stream)" : "")], ["HTTP status", entry.status], ["Code", displayLogged(entry.code)],
     ["Denial", displayLogged(entry.denial)], ["Message", entry.message], ["Warning", entry.warning], ["Injected fault", entry.fault],
-    ["Duration", seconds(entry.duration_s)], ["Access", entry.access], ["Node", entry.node], ["Client", entry.connection], ["User", displayLogged(entry.user)], ["Trace ID", entry.trace_id],
+    ["Duration", seconds(entry.duration_s)], ["Access", entry.access], ["Node", entry.node], ["Client", entry.connection], ["User", displayLogged(entry.user)], ["Trace ID", entry.trace_id || entry.statement?.trace_id],
   ].filter(([, value]) => value);
 }
 
@@ -59,10 +63,14 @@ class RequestsPage {
       this.ruleProblem.textContent = text;
       if (text) this.ruleProblem.scrollIntoView({ block: "nearest" });
     });
-    this.list = new DataList(page, {
-      label: "Requests",
+    const emptyList = {
       empty: "No requests yet. Run your application with `orrery run --console`, or with the variables of `orrery env`.",
       isFiltered: () => ["pattern", "contains", "errors"].some(name => page.parameter(name)),
+    };
+    this.summary = new RequestSummary(page, emptyList);
+    this.list = new DataList(page, {
+      ...emptyList,
+      label: "Requests",
       load: part => this.part(part),
       columns: [["Time", row => formatTime(timeOf(row))], ["Request", row => `${row.protocol}:${row.operation}`], ["Resources", resourcesCell],
         ["Outcome", outcomeCell], ["Duration", row => seconds(row.duration_s)], ["Node", row => row.node],
@@ -74,7 +82,9 @@ class RequestsPage {
     this.list.body.onpointermove = () => { this.pointerMs = performance.now(); };
     this.detail = new Detail(page, "request", id => this.details(id));
     this.pause = make("button", { type: "button", onclick: () => this.setPaused(!this.isPaused) }, "Pause");
-    page.element.append(filterBar(page, FILTERS, () => this.follow(), this.pause), this.problem, this.ruleProblem, this.state, workspace(this.list, this.detail));
+    this.filters = filterBar(page, FILTERS, () => this.follow(), this.pause);
+    this.workspace = workspace(this.list, this.detail);
+    page.element.append(this.filters, this.problem, this.ruleProblem, this.state, this.workspace, this.summary.element);
     document.addEventListener("visibilitychange", () => this.limitHiddenTime(), { signal: page.signal });
     page.signal.addEventListener("abort", () => this.hiding?.abort());
     this.limitHiddenTime();
@@ -127,6 +137,8 @@ class RequestsPage {
   showLatest() {
     this.shown = this.entries;
     this.list.restart();
+    if (this.unshownSummary) this.summary.show(...this.unshownSummary);
+    this.unshownSummary = null;
   }
 
   showState() {
@@ -144,7 +156,10 @@ class RequestsPage {
     this.following?.abort();
     const signal = AbortSignal.any([this.page.signal, (this.following = new AbortController()).signal]);
     const query = new URLSearchParams(FILTERS.map(({ name }) => [name, this.page.parameter(name)]).filter(([, value]) => value));
-    Object.assign(this, { entries: [], isCut: false });
+    Object.assign(this, { entries: [], isCut: false, unshownSummary: null });
+    this.workspace.hidden = query.has("summary");
+    this.summary.element.hidden = true;
+    this.filters.querySelector("[name=no_polling]").disabled = !query.has("summary");
     let isFirst = true;
     this.list.element.ariaBusy = true;
     while (!signal.aborted) {
@@ -168,7 +183,11 @@ class RequestsPage {
   }
 
   /** Adds a `RequestBatch`. After a reconnection, it repeats earlier entries. */
-  receive({ entries, omitted, overwritten, missing_nodes: missingNodes }, isFirst) {
+  receive({ entries, omitted, overwritten, missing_nodes: missingNodes, summary }, isFirst) {
+    if (summary) {
+      this.unshownSummary = [summary, omitted];
+      this.summary.element.hidden = false;
+    }
     const known = new Set(this.entries.map(each => each.id));
     const added = Object.entries(entries).filter(([id]) => !known.has(id)).map(([id, entry]) => ({ ...entry, id }));
     this.isCut ||= omitted > 0 || known.size + added.length > KEPT_MAX;
@@ -180,7 +199,8 @@ class RequestsPage {
     this.problem.textContent = "";
     this.list.element.hidden = false;
     const isHeld = this.isPaused || performance.now() < this.pointerMs + POINTER_HOLD_MS;
-    if (isFirst || (!isHeld && this.shown !== this.entries)) this.showLatest();
+    const hasChanged = this.shown !== this.entries || this.unshownSummary;
+    if (isFirst || (!isHeld && hasChanged)) this.showLatest();
     if (isFirst && this.detail.id === undefined) this.detail.refresh();
     this.showState();
   }

@@ -8,7 +8,6 @@ from cluster.pipeline import CANCELLED, DENIED, FAILED, OK, REJECTED, Outcome
 from cluster.pipeline.faults.rule import ERROR
 from cluster.pipeline.log_entry import identity_digest
 from cluster.sql.dialect import Message, Read
-from cluster.sql.identity import identity_of
 from cluster.sql.requests import CONNECT, PLAIN_VERBS, StatementRequest
 from cluster.sql.statements import CACHED_BYTES_MAX, Statement, Table, isolation_level, scan
 from services.postgres.proxy import messages as m
@@ -377,7 +376,7 @@ class Session:
             if is_commit:
                 request.identity = identity_digest(self._write_identities)
             else:
-                request.identity = identity_of(statement.text, SYNTAX)
+                request.identity = statement.normalized.identity
         if is_commit or self._status == "I":
             request.has_effects = request.is_write
             request.is_idempotent = self._is_idempotent if is_commit else statement.is_idempotent

@@ -5,7 +5,6 @@ import random
 import pytest
 
 from cluster.pipeline.core import UNKNOWN
-from cluster.sql.identity import identity_of
 from cluster.sql.statements import VERBS, scan
 from services.postgres.proxy.syntax import SYNTAX
 
@@ -141,7 +140,7 @@ def test_skipping_rows_does_not_change_the_result(row):
 
 
 def identity(query: str) -> str:
-    return identity_of(scan(query.encode(), SYNTAX)[-1].text, SYNTAX)
+    return scan(query.encode(), SYNTAX)[-1].normalized.identity
 
 
 @pytest.mark.parametrize(
