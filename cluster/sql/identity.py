@@ -1,6 +1,6 @@
 """The normalized form of a statement, which does not depend on its values, its layout or its comments.
 
-As in pg_stat_statements, equal statements share a digest, and the first of them supplies the text.
+As in pg_stat_statements, equal statements share a digest, and the first of them supplies the layout of the text.
 """
 
 import re
@@ -100,7 +100,7 @@ def _format(query: bytes, words: list[str], offsets: list[int], match_token: Tok
     if len(indexes) > TEXT_WORDS_MAX:
         parts.append(" …".encode())
     text = _VALUE_LIST.sub("?, …".encode(), b"".join(parts))
-    return clip_name(text, TEXT_CHARACTERS_MAX)
+    return clip_name(text.decode(errors="backslashreplace"), TEXT_CHARACTERS_MAX)
 
 
 def _omitted_columns(words: list[str]) -> range:

@@ -33,8 +33,8 @@ _TABLE_WORDS = 12
 _COMMENT_MARK = re.compile(rb"/\*|\*/")
 _TRACEPARENT = re.compile(rb"traceparent='([-0-9a-f]{55})'")
 _NOT_NORMALIZED = NormalizedStatement()
-_VERBS_WITHOUT_TEXT = frozenset({"CLOSE", "DEALLOCATE", "FETCH", "MOVE", "RELEASE", "SAVEPOINT"})
-"""The verbs whose statements differ only in a name that the driver generates."""
+_VERBS_WITH_GENERATED_NAMES = frozenset({"CLOSE", "DEALLOCATE", "FETCH", "MOVE", "RELEASE", "SAVEPOINT"})
+"""The verbs that are not normalized, because drivers give each cursor and savepoint a new name."""
 _NAME = re.compile(r'[^\W\d]|".+"\Z')
 
 
@@ -207,6 +207,8 @@ def _describe(query: bytes, words: list[str], offsets: list[int], syntax: Syntax
         return Statement(verb, offset, name=name.encode(), body=body)
     if verb not in VERBS:
         return Statement(UNKNOWN, offset)
+    if verb in _VERBS_WITH_GENERATED_NAMES:
+        return Statement(verb, offset)
 
     tables: tuple[Table, ...] = ()
     if verb in ("COPY", "TRUNCATE", "LOCK"):
@@ -216,8 +218,6 @@ def _describe(query: bytes, words: list[str], offsets: list[int], syntax: Syntax
     is_load = verb == "COPY" and words[1:2] != ["("] and "FROM" in words
     is_write = is_load or verb in WRITES
     normalized = normalize(query, words, offsets, syntax.match_token)
-    if verb in _VERBS_WITHOUT_TEXT:
-        normalized = normalized._replace(text="")
     return Statement(verb, offset, tables, is_write=is_write, is_idempotent=not is_load, normalized=normalized)
 
 

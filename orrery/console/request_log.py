@@ -67,7 +67,7 @@ class RequestBatch(msgspec.Struct, frozen=True):
 
 
 class _SummaryWindow:
-    """The latest matching requests of one stream."""
+    """The latest requests of one stream, including those that its filters do not match."""
 
     def __init__(self, *, excludes_polling: bool) -> None:
         self._excludes_polling = excludes_polling
@@ -75,12 +75,12 @@ class _SummaryWindow:
         self._is_summarized = False
         self.omitted = 0
 
-    def update(self, entries: list[LogEntry]) -> Summary | None:
-        """Adds entries, and returns the summary with its first rows, or None if it has not changed."""
-        if self._is_summarized and not entries:
+    def update(self, executions: list[Execution]) -> Summary | None:
+        """Adds requests, and returns the summary with its first rows, or None if it has not changed."""
+        if self._is_summarized and not executions:
             return None
         self._is_summarized = True
-        self._executions += to_executions(entries)
+        self._executions += executions
         self._executions.sort(key=attrgetter("time"))
         self.omitted += max(0, len(self._executions) - SUMMARY_REQUESTS_MAX)
         del self._executions[:-SUMMARY_REQUESTS_MAX]
@@ -140,7 +140,8 @@ class RequestStreams:
             matches += count
             overwritten += cluster.nodes[name].overwritten
         if wanted.summary:
-            summary = window.update(latest)
+            executions = to_executions(latest, partial(_matches, pattern=pattern, wanted=wanted))
+            summary = window.update(executions)
             return RequestBatch({}, window.omitted, overwritten, sorted(missing_nodes), summary)
         encoded, count = _encode_latest(latest)
         return RequestBatch(encoded, matches - count, overwritten, sorted(missing_nodes))
@@ -149,10 +150,15 @@ class RequestStreams:
 def _read_latest(
     node: NodeLog, lease: Lease, pattern: RequestPattern, wanted: RequestFilter
 ) -> tuple[list[LogEntry], int]:
-    """Returns a node's latest new entries that match, and the number of all that match. Raises Unreachable."""
+    """Returns a node's latest new entries that match, and the number of all that match. Raises Unreachable.
+
+    For a summary, it returns all new entries of the pattern's protocols.
+    """
+    if wanted.summary:
+        entries = [entry for entry in node.read(lease) if pattern.matches_protocol(entry.protocol)]
+        return entries, len(entries)
     entries = [entry for entry in node.read(lease) if _matches(entry, pattern, wanted)]
-    latest = entries if wanted.summary else entries[-BATCH_ENTRIES_MAX:]
-    return latest, len(entries)
+    return entries[-BATCH_ENTRIES_MAX:], len(entries)
 
 
 def _matches(entry: LogEntry, pattern: RequestPattern, wanted: RequestFilter) -> bool:

@@ -47,12 +47,11 @@ def format_summary(summary: Summary, groups_max: int) -> str:
     rows = []
     shown = [group for rank, group in enumerate(summary.groups) if rank < groups_max or group.n_plus_one]
     for group in shown:
-        request = group.text if group.is_statement else f"{group.protocol}:{group.operation} {group.text}"
         loop = group.n_plus_one
         if loop is None:
-            rows.append([*_format_totals(group), "polling" if group.is_polling else "", request])
+            rows.append([*_format_totals(group), "polling" if group.is_polling else "", group.request])
         else:
-            rows.append([*_format_totals(group), "N+1", request])
+            rows.append([*_format_totals(group), "N+1", group.request])
             rows.append(["", "", "", "", f"  {loop.repetitions} times after {loop.source}"])
     sections = [format_table((*_TOTALS, "NOTE", "REQUEST"), rows, sys.stdout)] if rows else []
     totals = [f"Requests: {summary.count}.", _format_shown("Groups", len(shown), len(summary.groups))]

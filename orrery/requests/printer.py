@@ -44,7 +44,7 @@ class EntryPrinter:
 
     def print_summary(self, entries: Iterable[LogEntry], groups_max: int, *, excludes_polling: bool) -> None:
         """Prints the summary of the matching entries. The JSON form has all groups."""
-        executions = to_executions(filter(self._matches, entries))
+        executions = to_executions(entries, self._matches)
         summary = summarize(executions, excludes_polling=excludes_polling)
         print(_to_json(summary) if self.as_json else format_summary(summary, groups_max))
 

@@ -32,14 +32,13 @@ class Shape(NamedTuple):
 
     protocol: str
     operation: str
-    statement_id: str
-    texts: tuple[str, ...]
-    """The normalized statement if there is a `statement_id`, and otherwise the key patterns."""
+    statement_id: str = ""
+    statement: str = ""
+    key_patterns: tuple[str, ...] = ()
+    """Empty if there is a statement."""
 
     def __str__(self) -> str:
-        if self.statement_id:
-            return " ".join(self.texts)
-        return " ".join((f"{self.protocol}:{self.operation}", *self.texts))
+        return self.statement or " ".join((f"{self.protocol}:{self.operation}", *self.key_patterns))
 
 
 class Execution(NamedTuple):
@@ -54,6 +53,8 @@ class Execution(NamedTuple):
     is_lookup: bool
     """Whether it reads a named resource."""
     is_poll: bool
+    is_selected: bool
+    """Whether it matches the user's filters. The other requests can still start or end a loop."""
 
 
 class Loop(msgspec.Struct, frozen=True):
@@ -107,17 +108,16 @@ def _split_into_scopes(executions: Sequence[Execution]) -> Iterator[list[Executi
     traces = defaultdict[str, list[Execution]](list)
     runs: dict[tuple[str, str], list[Execution]] = {}
     for execution in executions:
-        is_candidate = execution.is_lookup and not execution.is_poll
         if execution.trace_id:
-            if is_candidate:
+            if execution.is_lookup:
                 traces[execution.trace_id].append(execution)
             continue
         run = runs.setdefault(execution.connection, [])
-        if run and not (is_candidate and _follows(run[-1], execution)):
+        if run and not (execution.is_lookup and _follows(run[-1], execution)):
             yield run
             run = []
             runs[execution.connection] = run
-        if is_candidate:
+        if execution.is_lookup:
             run.append(execution)
     yield from traces.values()
     yield from runs.values()
@@ -135,9 +135,9 @@ def _find_loops_in_scope(reads: Sequence[Execution]) -> Iterator[tuple[Shape, Lo
     for position, read in enumerate(reads):
         positions[read.shape].append(position)
     for shape, repeated in positions.items():
-        if len(repeated) < REPETITIONS_MIN:
-            continue
         first = repeated[0]
+        if len(repeated) < REPETITIONS_MIN or reads[first].is_poll:
+            continue
         preceding = reads[max(0, first - SOURCE_DISTANCE_MAX) : first]
         for source in dict.fromkeys(read.shape for read in reversed(preceding)):
             counts_by_source_execution = Counter(bisect(positions[source], position) for position in repeated)

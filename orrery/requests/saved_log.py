@@ -23,13 +23,9 @@ LINE_BYTES_MAX = 1 << 20
 SECONDS_MAX = 1e11
 """The limit of an entry's time and duration. A later time is not a valid date."""
 
-
-class _Trailer(msgspec.Struct):
-    is_complete: bool
-
-
+_COMPLETE = b'{"is_complete":true}\n'
+_INCOMPLETE = b'{"is_complete":false}\n'
 _decode_entry = msgspec.json.Decoder(LogEntry).decode
-_decode_trailer = msgspec.json.Decoder(_Trailer).decode
 
 
 class LogSaver:
@@ -51,7 +47,7 @@ class LogSaver:
 
     def save(self, directory: ClusterDirectory) -> None:
         """Writes and closes the file, and warns if it is incomplete."""
-        _wait_for_nodes(directory)
+        flush_requests(directory)
         source = directory.requests_file
         is_complete = source.exists()
         if not is_complete:
@@ -60,7 +56,7 @@ class LogSaver:
             with self._output, source.open("rb") as lines:
                 lines.seek(self._start)
                 self._output.writelines(line for line in lines if line.endswith(b"\n"))
-                self._output.write(msgspec.json.encode(_Trailer(is_complete)) + b"\n")
+                self._output.write(_COMPLETE if is_complete else _INCOMPLETE)
         except OSError as error:
             print_error(f"warning: {self._path} is incomplete: {error}")
             return
@@ -68,7 +64,7 @@ class LogSaver:
             print_error(f"warning: {self._path} is incomplete: a node could not write to {source.parent}")
 
 
-def _wait_for_nodes(directory: ClusterDirectory) -> None:
+def flush_requests(directory: ClusterDirectory) -> None:
     """Calls each running node once. A node may log a request just after its response, but before this call."""
     with suppress(OperatorError, OSError):
         states = directory.require_state().nodes
@@ -80,7 +76,7 @@ def _wait_for_nodes(directory: ClusterDirectory) -> None:
 
 def read_saved_log(path: str) -> Iterator[LogEntry]:
     """Yields the entries of a file, and then warns unless it is known to be complete. Raises OperatorError."""
-    trailer = None
+    line = b""
     entry_count = 0
     invalid_count = 0
     try:
@@ -88,12 +84,11 @@ def read_saved_log(path: str) -> Iterator[LogEntry]:
             for line in iter(partial(file.readline, LINE_BYTES_MAX), b""):
                 if len(line) == LINE_BYTES_MAX:
                     raise OperatorError(f"{path} is not a request log: it has a line of 1 MiB or more", code=2)
-                decoded = _decode_line(line)
-                trailer = decoded if isinstance(decoded, _Trailer) else None
-                if isinstance(decoded, LogEntry):
+                entry = _decode_line(line)
+                if entry is not None:
                     entry_count += 1
-                    yield decoded
-                elif decoded is None:
+                    yield entry
+                elif line not in (_COMPLETE, _INCOMPLETE):
                     invalid_count += 1
     except OSError as error:
         raise OperatorError(f"cannot read {path}: {error.strerror}", code=2) from error
@@ -101,18 +96,16 @@ def read_saved_log(path: str) -> Iterator[LogEntry]:
         raise OperatorError(f"{path} is not a request log; `orrery run --requests FILE` writes one", code=2)
     if invalid_count:
         print_error(f"warning: {path} is incomplete: {invalid_count} of its lines cannot be decoded")
-    elif trailer is None:
-        print_error(f"warning: {path} may be incomplete: it lacks the last line that `orrery run --requests` writes")
-    elif not trailer.is_complete:
+    elif line == _INCOMPLETE:
         print_error(f"warning: {path} is incomplete: a node could not record all requests")
+    elif line != _COMPLETE:
+        print_error(f"warning: {path} may be incomplete: it lacks the last line that `orrery run --requests` writes")
 
 
-def _decode_line(line: bytes) -> LogEntry | _Trailer | None:
-    """Returns the content of a line, or None if it is invalid."""
+def _decode_line(line: bytes) -> LogEntry | None:
+    """Returns the entry of a line, or None if it has no valid one."""
     with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         entry = _decode_entry(line)
         has_valid_times = 0 <= entry.time < SECONDS_MAX and 0 <= entry.duration_s < SECONDS_MAX
         return entry if has_valid_times else None
-    with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return _decode_trailer(line)
     return None

@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import lru_cache
 from operator import attrgetter
 
@@ -26,9 +26,8 @@ class Group(msgspec.Struct, frozen=True):
 
     protocol: str
     operation: str
-    text: str
-    """The normalized statement or the key patterns."""
-    is_statement: bool
+    request: str
+    """The normalized statement, or `PROTOCOL:OPERATION` and the key patterns."""
     count: int
     total_s: float
     slowest_s: float
@@ -59,21 +58,21 @@ class Summary(msgspec.Struct, frozen=True):
     traces: list[Trace]
 
 
-def to_executions(entries: Iterable[LogEntry]) -> list[Execution]:
+def to_executions(entries: Iterable[LogEntry], matches: Callable[[LogEntry], bool]) -> list[Execution]:
     """Returns the parts of entries that a summary needs. A stream or blocking call counts once, at its start."""
-    return [_to_execution(entry) for entry in entries if not entry.ends_stream]
+    return [_to_execution(entry, is_selected=matches(entry)) for entry in entries if not entry.ends_stream]
 
 
 def summarize(executions: Iterable[Execution], *, excludes_polling: bool = False) -> Summary:
     """Returns the summary of requests, which may be in any order."""
     ordered = sorted(executions, key=attrgetter("time"))
-    merged = _merge_shapes(Counter(each.shape for each in ordered))
+    merged = _merge_shapes({each.shape for each in ordered})
     polls = find_polls(ordered)
-    kept: list[Execution] = []
     for position, execution in enumerate(ordered):
-        is_poll = position in polls
-        if not (is_poll and excludes_polling):
-            kept.append(execution._replace(shape=merged[execution.shape], is_poll=is_poll))
+        ordered[position] = execution._replace(shape=merged[execution.shape], is_poll=position in polls)
+    loops = find_loops(ordered)
+    selected = [each for each in ordered if each.is_selected]
+    kept = [each for each in selected if not (each.is_poll and excludes_polling)]
 
     by_shape = defaultdict[Shape, list[Execution]](list)
     by_trace = defaultdict[str, list[Execution]](list)
@@ -81,21 +80,20 @@ def summarize(executions: Iterable[Execution], *, excludes_polling: bool = False
         by_shape[execution.shape].append(execution)
         if execution.trace_id:
             by_trace[execution.trace_id].append(execution)
-    loops = find_loops(kept)
     groups = [_new_group(members, loops.get(shape)) for shape, members in by_shape.items()]
     traces = [_new_trace(members) for members in by_trace.values()]
     groups.sort(key=attrgetter("total_s"), reverse=True)
     traces.sort(key=attrgetter("total_s"), reverse=True)
-    return Summary(len(kept), len(ordered) - len(kept), groups, traces)
+    return Summary(len(kept), len(selected) - len(kept), groups, traces)
 
 
-def _to_execution(entry: LogEntry) -> Execution:
+def _to_execution(entry: LogEntry, *, is_selected: bool) -> Execution:
     statement = entry.statement or None
     if statement and statement.text:
-        shape = Shape(entry.protocol, entry.operation, statement.id, (statement.text,))
+        shape = Shape(entry.protocol, entry.operation, statement.id, statement.text)
     else:
         patterns = sorted(set(map(_key_pattern, entry.resources)))
-        shape = Shape(entry.protocol, entry.operation, "", tuple(patterns))
+        shape = Shape(entry.protocol, entry.operation, key_patterns=tuple(patterns))
     return Execution(
         time=entry.time,
         duration_s=entry.duration_s,
@@ -104,6 +102,7 @@ def _to_execution(entry: LogEntry) -> Execution:
         trace_id=statement.trace_id if statement else "",
         is_lookup=entry.access == "read" and bool(entry.resources),
         is_poll=entry.is_poll,
+        is_selected=is_selected,
     )
 
 
@@ -113,29 +112,20 @@ def _key_pattern(name: str) -> str:
     return _WORD.sub(lambda word: word[0] if word[0].isalpha() else "*", without_generated_parts(name))
 
 
-def _merge_shapes(shapes: Iterable[Shape]) -> dict[Shape, Shape]:
-    """Returns the shape of each shape's group. It joins the spellings of a statement, and keys such as `user:ann`."""
-    first_spellings: dict[tuple[str, str], Shape] = {}
-    siblings = defaultdict[str, set[str]](set)
-    for shape in shapes:
-        if shape.statement_id:
-            first_spellings.setdefault((shape.protocol, shape.statement_id), shape)
-        else:
-            for name in shape.texts:
-                siblings[_without_last_segment(name)].add(name)
-    patterns: dict[str, str] = {}
-    for pattern, names in siblings.items():
-        if len(names) >= SIBLINGS_MIN:
-            patterns |= dict.fromkeys(names, pattern)
-
+def _merge_shapes(shapes: Collection[Shape]) -> dict[Shape, Shape]:
+    """Returns the shape of each shape's group. It joins keys without digits, such as `user:ann` and `user:bob`."""
+    names = {name for shape in shapes for name in shape.key_patterns}
+    sibling_counts = Counter(map(_without_last_segment, names))
     merged: dict[Shape, Shape] = {}
     for shape in shapes:
-        if shape.statement_id:
-            merged[shape] = first_spellings[shape.protocol, shape.statement_id]
-        else:
-            texts = sorted({patterns.get(name, name) for name in shape.texts})
-            texts[PATTERNS_MAX:] = ["…"] if len(texts) > PATTERNS_MAX else []
-            merged[shape] = shape._replace(texts=tuple(texts))
+        patterns = set()
+        for name in shape.key_patterns:
+            pattern = _without_last_segment(name)
+            patterns.add(pattern if sibling_counts[pattern] >= SIBLINGS_MIN else name)
+        shown = sorted(patterns)
+        if len(shown) > PATTERNS_MAX:
+            shown[PATTERNS_MAX:] = ["…"]
+        merged[shape] = shape._replace(key_patterns=tuple(shown))
     return merged
 
 
@@ -152,8 +142,7 @@ def _new_group(members: Sequence[Execution], loop: Loop | None) -> Group:
     return Group(
         protocol=shape.protocol,
         operation=shape.operation,
-        text=" ".join(shape.texts),
-        is_statement=bool(shape.statement_id),
+        request=str(shape),
         count=len(members),
         total_s=round(sum(durations_s), 6),
         slowest_s=max(durations_s),

@@ -323,8 +323,16 @@ class Controller:
         result = clock.advance(str(self._directory.root), clock.parse_seconds(duration))
         return {"pending": list(result.pending), "capped": list(result.capped)}
 
+    def _flush_requests(self) -> None:
+        """Lets the nodes append their last requests to the file of `orrery run --requests`, before they are killed."""
+        if self._directory.requests_file.exists():
+            from orrery.requests.saved_log import flush_requests
+
+            flush_requests(self._directory)
+
     def kill(self, nodes: Sequence[str]) -> None:
         self._rules.synchronize()
+        self._flush_requests()
         with self._directory.locked_state() as state:
             for name in self._one_node_per_process(state, nodes):
                 self._supervisor.kill(name)
@@ -380,6 +388,7 @@ class Controller:
         state = self._initial
         kept = self._services_to_keep(keep)
         self._rules.synchronize()
+        self._flush_requests()
         if self._standbys is None:
             self._standbys = Standbys(self._supervisor, state, self._timeout_s, self.exit_if_orphaned)
             self._cleanup.callback(self._standbys.close)

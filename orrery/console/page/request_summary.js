@@ -7,10 +7,9 @@ import { DataList } from "./list.js";
 const text = value => make("bdi", { className: "resources" }, displayLogged(value));
 const TOTALS = [["Count", row => count(row.count)], ["Total", row => seconds(row.total_s)], ["Slowest", row => seconds(row.slowest_s)]];
 
-function requestCell({ protocol, operation, text: pattern, is_statement: isStatement, n_plus_one: loop }) {
-  const request = text(isStatement ? pattern : `${protocol}:${operation} ${pattern}`);
-  if (!loop) return request;
-  return make("div", {}, request, make("div", { className: "quiet" }, `${count(loop.repetitions)} times after `, text(loop.source)));
+function requestCell({ request, n_plus_one: loop }) {
+  if (!loop) return text(request);
+  return make("div", {}, text(request), make("div", { className: "quiet" }, `${count(loop.repetitions)} times after `, text(loop.source)));
 }
 
 function noteCell(group) {

@@ -70,6 +70,26 @@ def run(*command, **options):
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False, **options)
 
 
+def test_requests_are_saved_across_a_reset():
+    Path("test_it.py").write_text(
+        """
+import socket, pytest, urllib.parse
+
+@pytest.mark.parametrize("key", ["before", "after"])
+def test_it(clean_orrery, key):
+    url = urllib.parse.urlsplit(clean_orrery.env["REDIS_URL"])
+    with socket.create_connection((url.hostname, url.port)) as connection:
+        connection.sendall(f"SET {key} 1\\r\\n".encode())
+        assert connection.recv(5) == b"+OK\\r\\n"
+"""
+    )
+    result = run(*ORRERY, "run", "--services", "redis", "--requests", "log", "--", sys.executable, "-m", "pytest")
+    assert result.returncode == 0, result.stdout + result.stderr
+    *entries, last = map(json.loads, Path("log").read_text().splitlines())
+    assert [entry["resources"] for entry in entries] == [["before"], ["after"]]
+    assert last == {"is_complete": True}
+
+
 def test_streams_exit_code_and_environment(monkeypatch, temporary):
     removed = ("AWS_ENDPOINT_URL_S3", "AWS_PROFILE", "AWS_SESSION_TOKEN", "ETCDCTL_USER")
     for name in (*removed, "REDIS_URL", "ORRERY_DATA_DIR", "AWS_STORAGE_BUCKET_NAME", "https_proxy"):

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from cluster.pipeline.core import UNKNOWN
+from cluster.sql.identity import TEXT_CHARACTERS_MAX
 from cluster.sql.statements import VERBS, scan
 from services.postgres.proxy.syntax import SYNTAX
 
@@ -155,6 +156,54 @@ def identity(query: str) -> str:
 )
 def test_the_identity_does_not_depend_on_values(one, other):
     assert identity(one) == identity(other)
+
+
+@pytest.mark.parametrize(
+    ("query", "text"),
+    [
+        (
+            "select  a /* 7 */ from t -- 7\n where b>=$1::int and c is not null",
+            "select a from t where b>=?::int and c is not null",
+        ),
+        (
+            "SELECT 7.7e77, f(0x7F), g(7_777, true), E'7\\'7' || 'it''s 7' || $a$7$a$",
+            "SELECT ?, f(?), g(?, …), ? || ? || ?",
+        ),
+        ("SELECT t.a, t.b, t.c, t.d FROM t WHERE a IN (7, 7, 7)", "SELECT t.a, … FROM t WHERE a IN (?, …)"),
+        ("INSERT INTO t VALUES (7, '7'), (7, '7')", "INSERT INTO t VALUES (?, …)"),
+        ("ALTER ROLE ann PASSWORD '7", "ALTER ROLE ann PASSWORD ?"),
+        ("SET app.tenant = seven", ""),
+        ("SAVEPOINT s7", ""),
+    ],
+)
+def test_the_normalized_text_has_no_values(query, text):
+    assert scan(query.encode(), SYNTAX)[0].normalized.text == text
+
+
+def test_the_normalized_text_of_random_statements_is_limited_and_has_no_literals():
+    generator = random.Random(0)
+    others = ["a", '"b"', "FROM", "IS", "VALUES", "(", ")", ",", ".", "$", "?", ";", "7", "traceparent", "\udcff"]
+    literals = [each for each in LITERALS if not each.startswith('"')]  # A quoted name is not a literal.
+    for _ in range(200):
+        words = generator.choices([*literals, *others, *others], k=generator.choice([3, 20, 200]))
+        query = "SELECT ( " + " + ".join(words)
+        for statement in scan(query.encode(errors="surrogateescape"), SYNTAX):
+            assert "secret" not in statement.normalized.text
+            assert len(statement.normalized.text) <= TEXT_CHARACTERS_MAX + 1
+
+
+@pytest.mark.parametrize(
+    ("query", "trace_id"),
+    [
+        ("SELECT 1 /*route='x',{}*/;", "a" * 32),
+        ("/*{}*/ COMMIT", "a" * 32),
+        ("SELECT $$ /*{}*/ $$", ""),
+        ("SELECT 1 /*traceparent='00-1'*/", ""),
+    ],
+)
+def test_the_trace_id_comes_from_a_comment(query, trace_id):
+    query = query.format(f"traceparent='00-{'a' * 32}-{'b' * 16}-01'")
+    assert scan(query.encode(), SYNTAX)[0].trace_id == trace_id
 
 
 def test_different_statements_have_different_identities():
