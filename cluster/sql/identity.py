@@ -22,7 +22,7 @@ CACHED_STATEMENTS_MAX = 4096
 _CONSTANTS = frozenset({LITERAL, "TRUE", "FALSE", "NULL"})
 _VALUE_PREFIXES = frozenset({"$", "-"})
 """The symbols that belong to the following number: those of a parameter and of a negative value."""
-_VALUE_LIST = re.compile(rb"\?(?>, ?\?)++")
+_VALUE_LIST = re.compile(rb"\?(?:, ?\?){1,1000}")  # TEXT_WORDS_MAX allows no longer list.
 
 TokenMatcher: TypeAlias = Callable[[bytes, int], re.Match[bytes] | None]
 

@@ -32,8 +32,8 @@ export class RequestSummary {
       load: load("traces"),
       columns: [...TOTALS, ["Trace ID", row => text(row.trace_id)], ["Most repeated", row => text(`${count(row.most_repeated_count)} × ${row.most_repeated}`)]],
     });
-    this.scope = make("p", { className: "quiet state" });
-    this.element = make("div", { className: "request-summary", hidden: true }, this.scope, this.groups.element, this.traces.element);
+    this.scope = make("p", { className: "quiet scope" });
+    this.element = make("div", { className: "request-summary" });
   }
 
   /** Shows a `Summary`. `omitted` is the number of earlier requests that it does not cover. */
@@ -44,6 +44,7 @@ export class RequestSummary {
       summary.excluded_polls && `It excludes ${count(summary.excluded_polls)} polls.`,
       omitted && `It omits the ${count(omitted)} earliest requests.`,
     ].filter(Boolean).join(" ");
+    if (!this.element.hasChildNodes()) this.element.append(this.scope, this.groups.element, this.traces.element);
     this.traces.element.hidden = !summary.traces.length;
     this.groups.refresh();
     this.traces.refresh();

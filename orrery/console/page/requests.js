@@ -158,7 +158,7 @@ class RequestsPage {
     const query = new URLSearchParams(FILTERS.map(({ name }) => [name, this.page.parameter(name)]).filter(([, value]) => value));
     Object.assign(this, { entries: [], isCut: false, unshownSummary: null });
     this.workspace.hidden = query.has("summary");
-    this.summary.element.hidden = true;
+    this.summary.element.replaceChildren();
     this.filters.querySelector("[name=no_polling]").disabled = !query.has("summary");
     let isFirst = true;
     this.list.element.ariaBusy = true;
@@ -184,10 +184,7 @@ class RequestsPage {
 
   /** Adds a `RequestBatch`. After a reconnection, it repeats earlier entries. */
   receive({ entries, omitted, overwritten, missing_nodes: missingNodes, summary }, isFirst) {
-    if (summary) {
-      this.unshownSummary = [summary, omitted];
-      this.summary.element.hidden = false;
-    }
+    if (summary) this.unshownSummary = [summary, omitted];
     const known = new Set(this.entries.map(each => each.id));
     const added = Object.entries(entries).filter(([id]) => !known.has(id)).map(([id, entry]) => ({ ...entry, id }));
     this.isCut ||= omitted > 0 || known.size + added.length > KEPT_MAX;
