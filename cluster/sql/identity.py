@@ -22,7 +22,8 @@ CACHED_STATEMENTS_MAX = 4096
 _CONSTANTS = frozenset({LITERAL, "TRUE", "FALSE", "NULL"})
 _VALUE_PREFIXES = frozenset({"$", "-"})
 """The symbols that belong to the following number: those of a parameter and of a negative value."""
-_VALUE_LIST = re.compile(rb"\?(?:, ?\?){1,1000}")  # TEXT_WORDS_MAX allows no longer list.
+_FURTHER_VALUE = re.compile(rb"(?<=\?), ?\?")
+_NULS = re.compile(rb"\0+")
 
 TokenMatcher: TypeAlias = Callable[[bytes, int], re.Match[bytes] | None]
 
@@ -99,7 +100,8 @@ def _format(query: bytes, words: list[str], offsets: list[int], match_token: Tok
         parts.append(b"?" if is_value else token[0])
     if len(indexes) > TEXT_WORDS_MAX:
         parts.append(" …".encode())
-    text = _VALUE_LIST.sub("?, …".encode(), b"".join(parts))
+    marked = _FURTHER_VALUE.sub(b"\0", b"".join(parts))  # A query cannot contain NUL.
+    text = _NULS.sub(", …".encode(), marked)
     return clip_name(text.decode(errors="backslashreplace"), TEXT_CHARACTERS_MAX)
 
 
