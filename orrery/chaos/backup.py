@@ -68,9 +68,11 @@ class BackupCheck:
             try:
                 async with asyncio.timeout(STEADY_S_MAX):
                     await asyncio.gather(*(check.retry(check.prepare) for check in checks))
-                    tasks += [asyncio.create_task(client) for check in checks for client in check.clients()]
-                    while any(check.acknowledged < STEADY_WRITES for check in checks):  # noqa: ASYNC110
-                        await asyncio.sleep(POLL_INTERVAL_S)
+                tasks += [asyncio.create_task(client) for check in checks for client in check.clients()]
+                for count in range(1, STEADY_WRITES + 1):
+                    async with asyncio.timeout(STEADY_S_MAX):
+                        while any(check.acknowledged < count for check in checks):  # noqa: ASYNC110
+                            await asyncio.sleep(POLL_INTERVAL_S)
             except TimeoutError:
                 slow = ", ".join(name for name, check in self._checks.items() if check.acknowledged < STEADY_WRITES)
                 raise RecoveryFailed(f"{slow} did not acknowledge the writes before the backup in time") from None

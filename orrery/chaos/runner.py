@@ -32,7 +32,7 @@ from plugin.local.state import ClusterDirectory
 STEADY_WRITES = 20
 """Writes that each service must acknowledge before the first fault and after each fault."""
 STEADY_S_MAX = 60.0
-"""Maximum seconds for the clients' setup, and for each of the STEADY_WRITES."""
+"""Maximum seconds for the clients' setup, and for each write that the run awaits."""
 RECOVERY_S_MAX = 60.0
 """Maximum seconds until all processes are ready after a fault is healed."""
 AUDIT_S_MAX = 300.0
