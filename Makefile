@@ -125,7 +125,7 @@ conformance: setup clients installed-wheel ## test real clients against clusters
 installed: setup ## test the packages with the lowest and newest dependencies, and in sample projects (needs git, micromamba, gcc)
 	@$(PYTEST) -raP --numprocesses 2 --dist loadfile tests/installed/test_*.py
 
-# The rolling upgrade runs alone, because its cluster and its load need two cores.
+# The rolling upgrade runs alone, because each of its clusters needs two cores under load.
 upgrade: setup ## open the stored data of every release, and upgrade from the previous one under load (needs its commit in the git history)
 	@$(PYTEST_WITH_PROCESSES) -raP --numprocesses 2 --dist loadfile tests/upgrade --ignore tests/upgrade/test_rolling.py
 	@$(PYTEST_WITH_PROCESSES) -raP tests/upgrade/test_rolling.py

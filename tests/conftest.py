@@ -19,8 +19,7 @@ ALTERNATING_SUITES = ("tests/chaos/", "tests/conformance/", "tests/programs/", "
 def group_of(item: pytest.Item) -> tuple[str, int]:
     """Returns the name of the tests that rotate with a test, and the number of turns in which they run once."""
     for node, marker in item.iter_markers_with_node("rotating"):
-        name = marker.args[0] if marker.args else node.nodeid
-        return name, TURNS
+        return marker.args[0] if marker.args else node.nodeid, TURNS
     file = item.nodeid.partition("::")[0]
     alternates = file.startswith(ALTERNATING_SUITES) or item.get_closest_marker("slow")
     return file, 2 if alternates else 1

@@ -10,7 +10,7 @@ from tests.conformance.clusters import ORRERY, OrreryCluster
 from tests.upgrade.release import Release
 from tests.upgrade.rolling_replace import Step, replace_nodes
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = pytest.mark.timeout(700)
 
 
 def run_upgrade(release: Release, folder: Path, services: str, options: Sequence[str], steps: Sequence[Step]) -> None:

@@ -33,6 +33,9 @@ from tests.upgrade.release import Release
 from tests.upgrade.rolling_replace import TrafficFactory, replace_nodes
 from tests.upgrade.search_data import SearchData
 
+DEFAULT_SERVICES = ("kv", "lock", "registry", "broker", "objects", "cache", "gateway")
+SEARCH_AND_DOCUMENTS = ("search", "documents")
+OTHER_OPTIONAL_SERVICES = ("telemetry", "scheduler", "tables", "notifications")
 STEPS = (
     "kv-1 lock-1 registry-1 broker-1 objects-1 cache-1 gateway-1 telemetry-1 scheduler-1 search-1 documents-1 tables-1 "
     "notifications-1 postgres-1",
@@ -63,19 +66,22 @@ COMMANDS = ("broker topic list", "objects drives", "gateway routes")
 pytestmark = pytest.mark.timeout(700)
 
 
+def test_every_service_of_the_release_is_upgraded(release: Release) -> None:
+    released = {spec.parent.name for spec in release.root.glob("services/*/spec.py")}
+    assert released == {*DEFAULT_SERVICES, *SEARCH_AND_DOCUMENTS, *OTHER_OPTIONAL_SERVICES, "postgres"}
+
+
 def test_default_services(release: Release, tmp_path: Path) -> None:
-    services = ("kv", "lock", "registry", "broker", "objects", "cache", "gateway")
-    with old_cluster(release, tmp_path, services) as (cluster, user):
+    with old_cluster(release, tmp_path, DEFAULT_SERVICES) as (cluster, user):
         extra_traffic: dict[str, TrafficFactory] = {"gateway": GatewayTraffic, "sqs": partial(SqsTraffic, user=user)}
-        upgrade(cluster, tmp_path, user, services, extra_traffic=extra_traffic)
+        upgrade(cluster, tmp_path, user, DEFAULT_SERVICES, extra_traffic=extra_traffic)
         for command in COMMANDS:
             cluster.command(*command.split())
         assert_old_examples_work(cluster, release)
 
 
 def test_search_and_documents(release: Release, tmp_path: Path) -> None:
-    services = ("search", "documents")
-    with old_cluster(release, tmp_path, services) as (cluster, user):
+    with old_cluster(release, tmp_path, SEARCH_AND_DOCUMENTS) as (cluster, user):
         search = SearchData(cluster, environment(tmp_path, release.orrery)["ORRERY_TOKEN"])
 
         def stop(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
@@ -83,14 +89,13 @@ def test_search_and_documents(release: Release, tmp_path: Path) -> None:
                 search.use_mixed_releases()
             stop_nodes(directory, nodes)
 
-        upgrade(cluster, tmp_path, user, services, stop=stop)
+        upgrade(cluster, tmp_path, user, SEARCH_AND_DOCUMENTS, stop=stop)
         search.assert_upgraded()
 
 
 def test_other_optional_services(release: Release, tmp_path: Path) -> None:
-    services = ("telemetry", "scheduler", "tables", "notifications")
-    with old_cluster(release, tmp_path, services) as (cluster, user):
-        upgrade(cluster, tmp_path, user, services)
+    with old_cluster(release, tmp_path, OTHER_OPTIONAL_SERVICES) as (cluster, user):
+        upgrade(cluster, tmp_path, user, OTHER_OPTIONAL_SERVICES)
 
 
 def test_postgres(release: Release, tmp_path: Path) -> None:
