@@ -79,7 +79,7 @@ def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) 
     if directory.processes_dir.exists():
         extra_settings["faults.processes_dir"] = str(directory.processes_dir)
     if directory.requests_file.exists():
-        extra_settings["requests.file"] = str(directory.requests_file)
+        extra_settings["requests.file"] = str(directory.requests_file.resolve())
     if has_service_module(node.service.name, "operations.layout"):
         module = import_service_module(node.service.name, "operations.layout")
         extra_settings |= module.layout_settings(directory, state)

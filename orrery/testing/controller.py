@@ -42,7 +42,7 @@ from orrery.supervision import layout, processes
 from orrery.supervision.owned_files import hide_from_git
 from orrery.supervision.preload import preload_services
 from orrery.supervision.supervisor import KILL_S_MAX, POLL_S, READY_S_MAX, Supervisor
-from orrery.testing.command import RUN_MARKER
+from orrery.testing.command import RUN_MARKER, run_data_dir
 from orrery.testing.owned_rules import OwnedRules
 from orrery.testing.session_data import SessionData, with_stored_dependencies
 from orrery.testing.standby import Standbys
@@ -205,7 +205,18 @@ class Controller:
         self._initial = state
         self._cleanup.callback(self._kill_all)
         self._cleanup.callback(self._end_commands)
+        self._share_requests_file()
         return root
+
+    def _share_requests_file(self) -> None:
+        """Appends to the log of an enclosing `orrery run --requests`, as the cluster of a pytest-xdist worker must."""
+        enclosing_dir = run_data_dir()
+        if enclosing_dir is None:
+            return
+        shared_file = ClusterDirectory(enclosing_dir).requests_file
+        if shared_file.exists():
+            self._directory.requests_file.symlink_to(shared_file)
+            self._cleanup.callback(self._flush_requests)
 
     def reserve(self) -> dict[str, object]:
         """Returns the result that `up` will have, without starting a node."""

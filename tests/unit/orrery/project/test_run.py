@@ -70,7 +70,11 @@ def run(*command, **options):
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False, **options)
 
 
-def test_requests_are_saved_across_a_reset():
+@pytest.mark.parametrize("workers", ["0", "2"])
+def test_requests_are_saved_across_a_reset_and_from_each_worker(workers, monkeypatch):
+    monkeypatch.delenv("PYTEST_XDIST_WORKER", raising=False)
+    monkeypatch.delenv("PYTEST_XDIST_WORKER_COUNT", raising=False)
+    Path("orrery.toml").write_text('services = ["redis"]')
     Path("test_it.py").write_text(
         """
 import socket, pytest, urllib.parse
@@ -83,10 +87,11 @@ def test_it(clean_orrery, key):
         assert connection.recv(5) == b"+OK\\r\\n"
 """
     )
-    result = run(*ORRERY, "run", "--services", "redis", "--requests", "log", "--", sys.executable, "-m", "pytest")
+    command = sys.executable, "-m", "pytest", "--numprocesses", workers, "--basetemp", "scratch"
+    result = run(*ORRERY, "run", "--requests", "log", "--", *command)
     assert result.returncode == 0, result.stdout + result.stderr
     *entries, last = map(json.loads, Path("log").read_text().splitlines())
-    assert [entry["resources"] for entry in entries] == [["before"], ["after"]]
+    assert sorted(entry["resources"] for entry in entries) == [["after"], ["before"]]
     assert last == {"is_complete": True}
 
 
