@@ -9,11 +9,18 @@ The other slow unit tests and tests of ALTERNATING_SUITES belong to every second
 
 import hashlib
 import os
+import signal
 
 import pytest
 
 TURNS = 8
 ALTERNATING_SUITES = ("tests/chaos/", "tests/conformance/", "tests/programs/", "tests/sim/")
+
+
+def pytest_configure() -> None:
+    # A shell's background job ignores SIGINT, and so would the commands that the tests interrupt.
+    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def group_of(item: pytest.Item) -> tuple[str, int]:
