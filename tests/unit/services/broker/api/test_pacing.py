@@ -5,6 +5,7 @@ The thresholds are scaled down, so that `ENTRIES` entries make a large request.
 """
 
 import asyncio
+import gc
 import struct
 import sys
 from collections.abc import AsyncIterator, Iterator
@@ -155,6 +156,7 @@ async def measure(client: Client, request: Any, version: int) -> tuple[Any, int]
 
     send(client, request, version)
     previous = sys.gettrace()
+    gc.disable()  # The finalizers of earlier tests' garbage would count as steps.
     sys.settrace(count)
     try:
         while not client.written:
@@ -164,6 +166,7 @@ async def measure(client: Client, request: Any, version: int) -> tuple[Any, int]
             steps = 0
     finally:
         sys.settrace(previous)
+        gc.enable()
     return decode(
         request.response, memoryview(client.written)[8 + (version >= request.api.flexible) :], version
     ), longest
