@@ -45,6 +45,15 @@ class RequestMetrics(Interceptor, Collector):
             durations = operation.durations.setdefault(key, Distribution(BUCKETS_S))
         durations.add(request.duration_s)
 
+    def count_writes(self) -> int:
+        """Returns the number of finished requests whose operation can write."""
+        count = 0
+        for protocol in self._pipeline.protocols.values():
+            for operation in protocol.operations:
+                if operation.is_write:
+                    count += sum(sum(durations.counts) for durations in operation.durations.values())
+        return count
+
     def collect(self) -> Iterator[Metric]:
         totals = Counter[tuple[object, ...]]()
         latencies = defaultdict[tuple[str, ...], Distribution](lambda: Distribution(BUCKETS_S))

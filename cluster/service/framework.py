@@ -38,6 +38,7 @@ from cluster.service.config import ServiceConfig
 from cluster.service.port import Port
 from cluster.service.process import Process
 from cluster.service.quorum import IsolationDetector, QuorumDetector
+from cluster.service.savepoints import Savepoints, UnchangedSavepoints
 from cluster.service.settings_page import FILES_PATH, SETTINGS_PATH, serve_file_settings, serve_settings
 from cluster.telemetry import AdminServer, Check, Info
 from runtime import Runtime
@@ -82,6 +83,8 @@ class Service(Generic[ConfigT]):
         """Constructs the service's components, without any I/O."""
         self.process = process
         self.config = config
+        self.savepoints: Savepoints = UnchangedSavepoints(self.count_changes)
+        """A service that can undo changes while it runs replaces this, at the latest in `open`."""
 
     @staticmethod
     def name_grpc_method(path: str) -> tuple[str, str]:
@@ -114,6 +117,10 @@ class Service(Generic[ConfigT]):
     def info_sections(self) -> Mapping[str, object]:
         """Returns additional top-level fields for `/info`."""
         return {}
+
+    def count_changes(self) -> int:
+        """Returns a number that grows whenever the service's data may have changed."""
+        return self.process.request_metrics.count_writes()
 
     def stays_member_after_stop(self) -> bool:
         """Returns whether the cluster still expects this process after it stops. If so, it stays in the registry."""

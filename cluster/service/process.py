@@ -126,9 +126,9 @@ class Process:
         self.span_exporter = SpanExporter(self.tracer, name, config.node, self.cluster_net, self.metrics)
         self.pipeline = self.new_pipeline(permissions)
         """The interceptors that every client request passes."""
-        request_metrics = RequestMetrics(self.pipeline)
+        self.request_metrics = RequestMetrics(self.pipeline)
         span_names = SpanNames(self.tracer)
-        self.pipeline.install(request_metrics)
+        self.pipeline.install(self.request_metrics)
         self.pipeline.install(span_names)
         requests = config.requests
         if self.dev.request_log:
@@ -145,7 +145,7 @@ class Process:
         )
         self.request_log.on_hints_wanted = self.faults.injector.record_kinds
         self.grpc_interceptor = GrpcInterceptor(self.pipeline, runtime.clock, name_method)
-        self.metrics.register(request_metrics)
+        self.metrics.register(self.request_metrics)
         self.metrics.register(self.grpc_interceptor.series)
         self.presence = Presence(
             ProcessIdentity.from_endpoints(
