@@ -138,7 +138,8 @@ class ClusterDirectory:
         """The file to which the nodes append their requests. Only a cluster of `orrery run --requests` has it."""
         self.sites_dir = self.root / "config" / "orrery-sites"
         """The directory with a link to each directory that `orrery gateway apps add --static` has published."""
-        own_entries = ("state.json", "lock", "temporary", "secrets", "config", "data", "logs", "chaos")
+        self.snapshots = self.root / "snapshots"
+        own_entries = ("state.json", "lock", "temporary", "secrets", "config", "data", "logs", "chaos", "snapshots")
         self.private_paths = [self.root / name for name in own_entries]
         """The paths that the gateway must never serve. With `--data-dir .`, the root also has the user's files."""
         self.console_history = self.root / "logs" / "console.history"
