@@ -9,7 +9,7 @@ each leader change or timeout; the envelope ensures that it is applied only once
 import asyncio
 import logging
 import struct
-from collections.abc import AsyncIterator, Callable, Generator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Mapping, Sequence
 from typing import Generic, NamedTuple, TypeVar, cast
 
 from cluster.raft.core import ProposalDropped
@@ -439,6 +439,27 @@ class Replica(Generic[ResultT]):
         This discards uncommitted changes of a service that executes commands before it proposes their writes.
         """
         self._host.snapshots.rebuild_state_machine(self.group)
+
+    async def replace_state(self, replace: Callable[[], Awaitable[None]]) -> None:
+        """Durably replaces the on-disk state of a group's only member, without a log entry.
+
+        `replace` restores the state machine from a snapshot. As with a leader's snapshot, an error stops the host, and
+        cancelling the caller does not interrupt the work.
+        """
+        await asyncio.shield(self._host.spawn(self._replace_state(replace), "raft-replace"))
+
+    async def _replace_state(self, replace: Callable[[], Awaitable[None]]) -> None:
+        group = self.group
+        group.begin_restore()
+        await group.batch_complete.wait()
+        async with self._saving:
+            assert self._durable is not None
+            assert not group.is_stored_state_ahead
+            await replace()
+            # The state claims the applied index, so that a restart does not replay the earlier commands.
+            await self._durable.commit_restore(group.core.applied_index, self._encode_metadata())
+        group.end_rebuild()
+        self._host.schedule(group)
 
     @property
     def stored_index(self) -> int | None:

@@ -56,6 +56,7 @@ NOT_MOVED = EtcdError(
     StatusCode.UNAVAILABLE, "orrery: this member is starting, or older registry processes still use the user keyspace"
 )
 STOPPED = EtcdError(StatusCode.UNAVAILABLE, "etcdserver: server stopped")
+ROLLED_BACK = EtcdError(StatusCode.ABORTED, "orrery: the cluster was restored from a snapshot")
 TOO_MANY_WATCHERS = EtcdError(StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many watchers on one stream")
 MALFORMED_COMMAND = EtcdError(StatusCode.INVALID_ARGUMENT, "etcdserver: malformed command")
 ALARM_NOT_SUPPORTED = EtcdError(

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -25,7 +25,6 @@ from services.kv.backend.relocation import StateRelocation
 from services.kv.backend.state_log import LoggedState
 from services.kv.config import KvConfig, KvSection
 from services.kv.faults import EtcdFaultSupport
-from services.kv.lease.system_leases import is_application_heartbeat
 from services.kv.member_reconciler import KvMemberReconciler
 from services.kv.metrics import (
     KvMetrics,
@@ -45,7 +44,9 @@ from services.kv.node import (
 from services.kv.permissions import PERMISSIONS
 from services.kv.registry_migration import migrate_registry
 from services.kv.retention import PeriodicRetention
+from services.kv.savepoints import KvSavepoints
 from services.kv.state_machine import KvStateMachine, Result
+from services.kv.system_records import is_application_heartbeat
 
 GroupT = TypeVar("GroupT", bound=KvGroup)
 
@@ -67,6 +68,7 @@ class KvService(ReplicatedService[KvConfig]):
     has_member_table = False
     _groups: tuple[UserKeysRaftGroup, SystemGroup] | None = None
     """The user and system Raft groups, once they are open."""
+    _savepoints: KvSavepoints | None = None
     _tasks: Sequence[tuple[str, Callable[[], Coroutine[None, None, None]]]] = ()
 
     def __init__(self, process: Process, config: KvConfig) -> None:
@@ -135,7 +137,9 @@ class KvService(ReplicatedService[KvConfig]):
         )
         self._open_client_port(node)
         self._groups = node, system
-        process.clock_offset.on_advance(Stage.EXPIRY, partial(self._shorten_leases, node, system))
+        own_nodes = set() if process.colocation is None else process.colocation.nodes
+        self.savepoints = self._savepoints = KvSavepoints(node, replica, system, process.disk, own_nodes)
+        process.clock_offset.on_advance(Stage.EXPIRY, partial(self._shorten_leases, node, system, own_nodes))
         group_tasks = (*node.background_tasks(), *system.background_tasks())
         compact_user_group = partial(self._auto_compact, node, system)
         compact_system_group = partial(system.auto_compact, PeriodicRetention(SYSTEM_HISTORY_S))
@@ -154,11 +158,9 @@ class KvService(ReplicatedService[KvConfig]):
         for name, task in self._tasks:
             scope.spawn(task(), name=name)
 
-    async def _shorten_leases(self, users: UserKeysRaftGroup, system: SystemGroup) -> None:
+    async def _shorten_leases(self, users: UserKeysRaftGroup, system: SystemGroup, own_nodes: Collection[str]) -> None:
         """Applies an advance of the clock to the leases of applications."""
         step_s = self.process.clock_offset.step_s
-        colocation = self.process.colocation
-        own_nodes = set() if colocation is None else colocation.nodes
         await users.lessor.skip_time(step_s, lambda _: True)
         await system.lessor.skip_time(step_s, partial(is_application_heartbeat, own_nodes=own_nodes))
 
@@ -232,6 +234,11 @@ class KvService(ReplicatedService[KvConfig]):
         await super().drain()
         for group in self._groups or ():
             group.stop_streams()
+
+    async def close(self) -> None:
+        if self._savepoints is not None:
+            await self._savepoints.release_all()
+        await super().close()
 
     async def _open_group(
         self, kind: type[GroupT], settings: KvSection, durable: DurableKvState

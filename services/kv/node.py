@@ -14,7 +14,7 @@ processes (decision 0030).
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import ClassVar
 
 from google.protobuf.message import Message
@@ -117,6 +117,7 @@ class KvGroup:
         local_server = InProcessServer()
         KvGroup.add_client_servicers(self, local_server)
         self._queues = LockQueues(LocalKvClient(local_server))
+        self._retention: Retention | None = None
         self.has_caught_up = False
         """Whether this member has passed a read barrier since it started."""
 
@@ -132,6 +133,21 @@ class KvGroup:
     def stop_streams(self) -> None:
         self._watch.stop()
         self._lease.stop()
+
+    async def roll_back(self, chunks: AsyncIterator[bytes]) -> None:
+        """Returns to an earlier snapshot, and ends everything that depends on later revisions."""
+        epoch = self.machine.store.leases.epoch
+        members = self.machine.members
+        await self.machine.restore(chunks)
+        # The lessor's epoch and the members' attributes describe the running process.
+        self.machine.store.leases.epoch = epoch
+        self.machine.members.update(members)
+        self.lessor.restart_expiry()
+        self._queues.on_rolled_back()
+        self._watch.cancel_all_as_compacted()
+        self.calls.quota.update_quota_status()
+        if self._retention is not None:
+            self._retention.forget_samples()
 
     def background_tasks(self) -> tuple[Callable[[], Coroutine[None, None, None]], ...]:
         """Returns the background tasks. Each runs until it is cancelled or its work is done."""
@@ -156,6 +172,7 @@ class KvGroup:
 
     async def auto_compact(self, retention: Retention) -> None:
         """Compacts history according to `retention` while this member is the leader. Runs until cancelled."""
+        self._retention = retention
         await self.catch_up()
         samples_left = 0
         while True:

@@ -27,6 +27,9 @@ class PeriodicRetention:
         self._seen.append(revision)
         return self._seen[0] if len(self._seen) == self._seen.maxlen else 0
 
+    def forget_samples(self) -> None:
+        self._seen.clear()
+
 
 class RevisionCountRetention:
     """Retains a fixed number of revisions."""
@@ -39,6 +42,9 @@ class RevisionCountRetention:
 
     def oldest_retained(self, revision: int) -> int:
         return revision - self._revisions
+
+    def forget_samples(self) -> None:
+        """Does nothing, because this policy has no state."""
 
 
 Retention: TypeAlias = PeriodicRetention | RevisionCountRetention

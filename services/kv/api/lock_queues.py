@@ -22,7 +22,7 @@ from cluster.pb.etcd.mvccpb.kv_pb2 import Event, KeyValue
 from runtime.tasks import TaskScope
 from services.kv.api.local_client import LocalKvClient
 from services.kv.api.queue_view import LockQueueView, QueueEntry
-from services.kv.errors import NOT_ELECTED, STOPPED, EtcdError, RequestRejected
+from services.kv.errors import NOT_ELECTED, ROLLED_BACK, STOPPED, EtcdError, RequestRejected
 
 LEASE_S = 60
 """TTL of the lease created for a client without one, as in etcd. It is never renewed."""
@@ -99,11 +99,18 @@ class LockQueues:
                 if status.oldest is not None:
                     return AcquiredEntry(entry, status.revision)
                 # The entry was deleted. Recreate it at the end of the queue, unless the lease has also expired.
-            except BaseException:
-                if self._scope is not None:
+            except BaseException as error:
+                is_rolled_back = isinstance(error, RequestRejected) and error.refusal is ROLLED_BACK
+                if self._scope is not None and not is_rolled_back:
                     removal = self._remove_abandoned_entry(name, lease, entering, owns_lease=owns_lease)
                     self._scope.spawn(removal, name="withdraw")
                 raise
+
+    def on_rolled_back(self) -> None:
+        """Fails all waiters, because the revisions of their entries may no longer exist."""
+        for view, _ in self._views.values():
+            view.fail(RequestRejected(ROLLED_BACK))
+        self._views.clear()
 
     async def update_value(self, key: bytes, create_revision: int, value: bytes) -> int:
         put = pb.PutRequest(key=key, value=value, ignore_lease=True)

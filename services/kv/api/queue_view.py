@@ -61,11 +61,15 @@ class LockQueueView:
                     async for _, event in events:
                         self._apply_event(event)
         except RequestRejected as refused:
-            self._refused = refused
-            for waiting in self._waiting.values():
-                for future in waiting:
-                    if not future.done():
-                        future.set_exception(refused)
+            self.fail(refused)
+
+    def fail(self, refused: RequestRejected) -> None:
+        """Fails the current and all later waits."""
+        self._refused = refused
+        for waiting in self._waiting.values():
+            for future in waiting:
+                if not future.done():
+                    future.set_exception(refused)
 
     async def wait_for_entry(self, place: QueueEntry, *, until_oldest: bool) -> QueueEntryStatus:
         """Waits until the entry `place` is observed or, with `until_oldest`, is first in the queue or deleted. Raises

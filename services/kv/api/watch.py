@@ -33,6 +33,10 @@ class WatchServicer:
         for stream in self._streams:
             stream.end(STOPPED)
 
+    def cancel_all_as_compacted(self) -> None:
+        for stream in self._streams:
+            stream.cancel_all_as_compacted()
+
     async def watch(
         self, request_iterator: AsyncIterator[WatchRequest], context: Context
     ) -> AsyncIterator[WatchResponse | bytes]:

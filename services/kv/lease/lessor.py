@@ -223,6 +223,11 @@ class Lessor(ChangeObserver):
         # `run` may have proposed some of the revocations.
         await wait_until(lambda: not any(self._expiry.is_expired(lease.id, now_s) for lease in affected))
 
+    def restart_expiry(self) -> None:
+        """Gives every lease the time that it has after a start, if this member is the leader."""
+        self._stop_expiry_tracking()
+        self._on_leadership_change(self._replica.leadership)
+
     # ---- state machine callbacks
 
     def on_lease_granted(self, lease: Lease) -> None:

@@ -100,6 +100,11 @@ class WatchStream:
                 self.on_watcher_error(EtcdError(StatusCode.PERMISSION_DENIED, reason), low, high)
                 self._cancel_watcher(watcher.id, reason)
 
+    def cancel_all_as_compacted(self) -> None:
+        """Cancels all watchers with the error after which clients read the keys again, instead of resuming."""
+        for watcher in list(self._watchers.values()):
+            self._queue_response(self._cancel_compacted(watcher, self._hub.revision))
+
     def end(self, reason: EtcdError) -> None:
         """Requests that the stream be closed with an error."""
         self.ended = reason
