@@ -295,6 +295,7 @@ class HttpConnection(HttpProtocol):
             self._peer,
             stream,
             self._client_name,
+            self._transport,
         )
 
     def _dispatch_or_wait(self) -> None:

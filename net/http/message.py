@@ -1,5 +1,6 @@
 """HTTP requests and responses, and the limits of a connection."""
 
+import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -110,6 +111,8 @@ class Request(msgspec.Struct, frozen=True):
     stream: BodyStream = NO_BODY
     client_name: str = ""
     """The common name of the client certificate that TLS has verified, or empty."""
+    transport: asyncio.Transport | None = None
+    """The transport of an HTTP/1.1 connection, for a handler that passes the socket to another process."""
 
     @property
     def path(self) -> str:
