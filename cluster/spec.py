@@ -271,8 +271,6 @@ class ServiceSpec:
     """The Boolean setting that holds the service's HTTP requests to applications. A restored local cluster has it."""
     test_settings: tuple[str, ...] = ()
     """The Boolean settings that are on by default in a temporary cluster."""
-    observes_others: bool = False
-    """Whether it collects data from all other processes, so that it works only while they run."""
     proxies_http: bool = False
     """Whether it forwards HTTP requests of applications, including those of `--http`."""
     console: str = ""

@@ -11,6 +11,7 @@ Decision: docs/decisions/0210-clock-offset.md.
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
@@ -33,6 +34,9 @@ class Unfinished:
 
 Handler = Callable[[], Awaitable[Unfinished | None]]
 Store = Callable[[float], Awaitable[None]]
+
+
+_NODE: ContextVar[str] = ContextVar("clock node", default="")
 
 
 class Stage(Enum):
@@ -61,11 +65,14 @@ class ClockOffset:
         self.is_adjustable = is_adjustable
         """If false, the offset is always 0, and a shifted clock is the original one."""
         self.offset_s = 0.0
-        """Never decreases, and is stored before it takes effect."""
+        """It is stored before it takes effect. Only the restore of a checkpoint decreases it."""
+        self.move_count = 0
+        """The number of advances and rewinds."""
         self.step_s = 0.0
         """The size of the advance whose work is in progress, or 0."""
-        self._handlers: dict[Stage, list[Handler]] = {stage: [] for stage in Stage}
-        self._stores: list[Store] = []
+        self._handlers: list[tuple[str, Stage, Handler]] = []
+        self._stores: list[tuple[str, Store]] = []
+        """Each handler and store follows the name of the node that has added it."""
         self._lock = asyncio.Lock()
 
     def shift(self, clock: Clock) -> Clock:
@@ -89,7 +96,13 @@ class ClockOffset:
 
     def on_advance(self, stage: Stage, handler: Handler) -> None:
         """Adds a handler, which must do the work that is due, and return what it has not done."""
-        self._handlers[stage].append(handler)
+        self._handlers.append((_NODE.get(), stage, handler))
+
+    def enter_node(self, node: str) -> None:
+        """Removes a node's handlers and stores. Those that the current task and its children add belong to it."""
+        _NODE.set(node)
+        self._handlers = [entry for entry in self._handlers if entry[0] != node]
+        self._stores = [entry for entry in self._stores if entry[0] != node]
 
     async def add_store(self, stored_s: float, store: Store) -> None:
         """Adds a durable copy of the offset, which now has `stored_s`. All copies get the largest value."""
@@ -98,7 +111,13 @@ class ClockOffset:
                 await self._set(stored_s)
             elif stored_s < self.offset_s:
                 await store(self.offset_s)
-            self._stores.append(store)
+            self._stores.append((_NODE.get(), store))
+
+    async def rewind(self, offset_s: float) -> None:
+        """Returns to the offset of a checkpoint, without running handlers. Raises the errors of the stores."""
+        async with self._lock:
+            if offset_s != self.offset_s:
+                await self._set(offset_s)
 
     async def advance(self, seconds: float) -> Unfinished:
         """Moves the clock forward, and runs the handlers. Raises the errors of the stores and of the handlers."""
@@ -119,11 +138,13 @@ class ClockOffset:
             return unfinished
 
     async def _set(self, offset_s: float) -> None:
-        await asyncio.gather(*(store(offset_s) for store in self._stores))
+        await asyncio.gather(*(store(offset_s) for _, store in self._stores))
         self.offset_s = offset_s
+        self.move_count += 1
 
     async def _run(self, stage: Stage) -> list[Unfinished]:
-        results = await asyncio.gather(*(handler() for handler in self._handlers[stage]))
+        handlers = [handler for _, its_stage, handler in self._handlers if its_stage is stage]
+        results = await asyncio.gather(*(handler() for handler in handlers))
         return [result for result in results if result is not None]
 
 

@@ -422,6 +422,12 @@ class Pipeline:
             self.protocols[name] = ClientProtocol(self, name, span_prefix)
         return self.protocols[name]
 
+    def remove_protocols(self) -> None:
+        """Forgets the protocols and ports of a service that has stopped. The interceptors stay."""
+        self.protocols.clear()
+        self.connection_listers.clear()
+        self.activity_observers.clear()
+
     def install(self, interceptor: Interceptor) -> None:
         """Appends an interceptor, unless it is installed."""
         self._interceptors[interceptor] = None

@@ -46,12 +46,20 @@ class RequestMetrics(Interceptor, Collector):
         durations.add(request.duration_s)
 
     def count_writes(self) -> int:
-        """Returns the number of finished requests whose operation can write."""
+        """Returns the number of finished writes, except for those of operations with their own counts."""
         count = 0
         for protocol in self._pipeline.protocols.values():
             for operation in protocol.operations:
-                if operation.is_write:
+                if operation.durations and operation.is_write:
                     count += sum(sum(durations.counts) for durations in operation.durations.values())
+        return count
+
+    def count_own(self) -> int:
+        """Returns the number of finished requests whose operations have their own counts."""
+        count = 0
+        for protocol in self._pipeline.protocols.values():
+            for counts in protocol.own_counts():
+                count += sum(result_count for _, _, result_count in counts.results)
         return count
 
     def collect(self) -> Iterator[Metric]:

@@ -7,7 +7,7 @@ finds neither still serves, and keeps trying. Decision: docs/decisions/0019-self
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from prometheus_client import CollectorRegistry
 
@@ -93,8 +93,6 @@ class Presence:
         self._membership: Membership | None = None
         self._registration: Registration | None = None
         self._started_s = 0.0
-        self.before_discovery: Callable[[], Awaitable[None]] | None = None
-        """The function that starts the services of this process that start on demand."""
         self._registering: asyncio.Task[None] | None = None
         self._addresses: dict[tuple[str, str], tuple[int, list[str]]] = {}
         """The result of `member_addresses` by its arguments, with the digest of the member list that it is from."""
@@ -131,8 +129,6 @@ class Presence:
 
     async def wait_for_service(self, service: str, endpoint: str) -> bool:
         """Returns whether a service has a live member, after a short wait if it may be joining."""
-        if self.before_discovery is not None:
-            await self.before_discovery()
         loop = asyncio.get_running_loop()
         is_starting = loop.time() < self._started_s + STARTUP_S
         timeout_s = STARTUP_DISCOVERY_S if is_starting else DISCOVERY_S

@@ -8,16 +8,15 @@ a started service is bounded, and the retries remain.
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from cluster.presence.presence import REGISTRY
 from net.http import Handler
-from runtime import Net
 from runtime.clock_offset import ClockOffset
 from runtime.process import StopSignal
 
 WAIT_S_MAX = 3.0
-POLL_S = 0.004
+POLL_S = 0.002
 
 
 class StartupStatus(NamedTuple):
@@ -27,27 +26,13 @@ class StartupStatus(NamedTuple):
     is_registered: Callable[[], bool]
 
 
-class Standby(Protocol):
-    """A process that starts before the one that it replaces has ended, and may start some services only on demand."""
-
-    has_taken_over: asyncio.Event
-    all_start: asyncio.Event
-
-    @property
-    def net(self) -> Net: ...
-
-    async def start_all(self) -> None:
-        """Starts the remaining services, and waits until they are ready."""
-
-
 class StartupCoordinator:
     """Orders the startup of services that share one process, according to their dependencies."""
 
-    def __init__(self, needs: Mapping[str, Collection[str]], stop: StopSignal, standby: Standby | None = None) -> None:
+    def __init__(self, needs: Mapping[str, Collection[str]], stop: StopSignal) -> None:
         """Creates the coordinator. `needs` maps each service of the process to the services that it depends on."""
         self._needs = needs
         self._stop = stop
-        self.standby = standby
         self.progress: dict[str, StartupStatus] = {}
         """The startup status of each service, which the service adds when it begins to start."""
         self.aws_handlers: dict[str, Handler] = {}
@@ -69,15 +54,9 @@ class StartupCoordinator:
         """Waits until the first report of a service's health can be positive."""
         await self._wait_until(lambda: self.is_ready(name))
 
-    async def wait_until_registrable(self) -> bool:
-        """Waits until the first registration can succeed. Returns whether other services have started on demand."""
-        is_late = self.standby is not None and not self.standby.all_start.is_set()
-        if self.standby is not None and is_late:
-            await self.standby.all_start.wait()
-            others = [name for name, needs in self._needs.items() if REGISTRY not in needs]
-            await self._wait_until(lambda: all(map(self.is_ready, others)))
+    async def wait_until_registrable(self) -> None:
+        """Waits until the first registration can succeed."""
         await self._wait_until(lambda: self.is_ready(REGISTRY))
-        return is_late
 
     def is_ready(self, name: str) -> bool:
         """Returns whether a service is ready, or is not in this process."""

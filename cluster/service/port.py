@@ -97,11 +97,12 @@ class GrpcPort:
                 otherwise=handler,
                 on_rejection=on_rejection,
             )
-        self._http: HttpConnections | None = None
+        self.http: HttpConnections | None = None
+        """The connections that use HTTP/1.1, if the port serves it."""
         if handler is not None:
             refusal = json_error_response if http is None else text_error_response
             handler = with_origin_check(handler, allowed_origins)
-            self._http = HttpConnections(
+            self.http = HttpConnections(
                 handler if guard is None else guard.wrap(handler),
                 clock,
                 limits,
@@ -127,21 +128,21 @@ class GrpcPort:
     def list_connections(self, find_protocol: ProtocolFinder) -> Iterator[OpenConnection]:
         """Yields the connections that an outage can close."""
         yield from list_grpc_connections(self.server)
-        yield from list_http_connections(self._http or (), find_protocol)
+        yield from list_http_connections(self.http or (), find_protocol)
 
     def drain_connections(self, reason: str) -> None:
-        if self._http is not None:
-            self._http.drain()
+        if self.http is not None:
+            self.http.drain()
         self.server.drain_connections(reason)
 
     async def stop(self, within_s: float) -> None:
-        if self._http is not None:
-            await self._http.close(within_s)
+        if self.http is not None:
+            await self.http.close(within_s)
         await self.server.stop(within_s)
 
     def _accept_http(self) -> asyncio.Protocol:
-        assert self._http is not None, "connections come when the port is started"
-        return self._http.accept()
+        assert self.http is not None, "connections come when the port is started"
+        return self.http.accept()
 
 
 def _unchanged(handler: Handler) -> Handler:

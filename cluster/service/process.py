@@ -5,6 +5,8 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
+from prometheus_client import CollectorRegistry
+
 from cluster.jobs import JobMonitor
 from cluster.membership.config import membership_keys
 from cluster.membership.internal_net import wrap_with_cluster_auth
@@ -28,7 +30,7 @@ from cluster.telemetry import Check, StartProgress, process_registry
 from cluster.telemetry.span_exporter import SpanExporter
 from cluster.telemetry.traffic import TrafficCountingNet
 from net.bearer import as_internal, with_token
-from net.http import Handler, HttpLimits, HttpServer, Request
+from net.http import Handler, HttpConnections, HttpLimits, HttpServer, Request
 from net.http.connection import RejectionObserver
 from net.http.inline import InlineHandler
 from net.http.message import HttpError, Response, text_error_response
@@ -67,6 +69,7 @@ class Process:
         self.own_endpoints = {(name, endpoint) for endpoint in config.endpoints}
         """The service's name, paired with the name of each of this process's endpoints."""
         self._checks = checks
+        self._name_method = name_method
         self.metrics = process_registry(name, config.node)
         self.disk = runtime.disk
         """A disk whose writes fail when it is full. The disk of `runtime` waits for free space instead."""
@@ -115,6 +118,8 @@ class Process:
         """The separate memory budget for internal responses, so that they never wait for clients."""
         self.ports: list[Port] = []
         """The client ports, opened once the service can serve. A service adds listeners for other protocols here."""
+        self.http_connections: list[HttpConnections] = []
+        """The HTTP/1.1 connections of each client port that has any."""
         self.quorum = QuorumMonitor(self.ports)
         self.redirect_reason = ""
         """The reason that clients are redirected to other processes, set by `redirect_clients`."""
@@ -144,9 +149,9 @@ class Process:
             tls=lambda: None if self.tls is None else self.tls.client_context("http/1.1"),
         )
         self.request_log.on_hints_wanted = self.faults.injector.record_kinds
-        self.grpc_interceptor = GrpcInterceptor(self.pipeline, runtime.clock, name_method)
         self.metrics.register(self.request_metrics)
-        self.metrics.register(self.grpc_interceptor.series)
+        presence_metrics = CollectorRegistry(auto_describe=False)  # It is filled after the service has opened.
+        self.metrics.register(presence_metrics)
         self.presence = Presence(
             ProcessIdentity.from_endpoints(
                 name, config.node, {**config.endpoints, "admin": config.admin.listen}, config.peer_address
@@ -158,8 +163,27 @@ class Process:
             registry_net=self.cluster_net,
             clock=runtime.clock,
             random=runtime.random,
-            registry=self.metrics,
+            registry=presence_metrics,
         )
+        self._create_grpc_interceptor()
+
+    def _create_grpc_interceptor(self) -> None:
+        self.grpc_interceptor = GrpcInterceptor(self.pipeline, self.runtime.clock, self._name_method)
+        self.metrics.register(self.grpc_interceptor.series)
+
+    def forget_service(self) -> None:
+        """Removes everything that a closed service has added, so that a new instance can take its place."""
+        self.ports.clear()
+        self.internal_ports.clear()
+        self.http_connections.clear()
+        self.admin_pages.clear()
+        self.redirect_reason = ""
+        self.generation.clear()
+        self.clock_offset.enter_node(self.node)
+        self.pipeline.remove_protocols()
+        self.metrics.unregister_removable()
+        self.metrics.unregister(self.grpc_interceptor.series)
+        self._create_grpc_interceptor()
 
     def colocate(self, colocation: StartupCoordinator) -> None:
         """Joins the other services of the operating system process. It must precede the service's construction."""
@@ -167,8 +191,7 @@ class Process:
         colocation.nodes.add(self.node)
         if self.clock_offset.is_adjustable:
             self.clock_offset = colocation.clock_offset
-        if colocation.standby is not None:
-            self.presence.before_discovery = colocation.standby.start_all
+            self.clock_offset.enter_node(self.node)
 
     def new_pipeline(self, permissions: Mapping[str, Permission] | None = None) -> Pipeline:
         """Returns a pipeline that only enforces permissions, and only in a cluster with users."""
@@ -236,6 +259,7 @@ class Process:
         )
         find_protocol = find_protocol or partial(protocol_of_request, api)
         self.pipeline.connection_listers.append(partial(list_http_connections, port.connections, find_protocol))
+        self.http_connections.append(port.connections)
         self.ports.append(port)
         return port
 
@@ -299,6 +323,8 @@ class Process:
             on_rejection=on_rejection,
         )
         self.pipeline.connection_listers.append(partial(port.list_connections, find_protocol))
+        if port.http is not None:
+            self.http_connections.append(port.http)
         self.ports.append(port)
         return port
 

@@ -450,6 +450,11 @@ class ReplicatedService(Service[ConfigT]):
                 missing |= nodes - {member.name for member in members if member.id in voters}
         return {"replicas": sorted(expected), "missing_replicas": sorted(missing)}
 
+    def count_changes(self) -> int:
+        logged = self.host.raft.counters.entries_appended
+        # Some writes change only the leader's memory, such as a consumer's request to join a group.
+        return super().count_changes() + logged + self.process.request_metrics.count_writes()
+
     def stays_member_after_stop(self) -> bool:
         return not self.identity.is_removed
 

@@ -4,6 +4,7 @@ import asyncio
 
 from prometheus_client import CollectorRegistry, GCCollector, Histogram, PlatformCollector, ProcessCollector
 from prometheus_client import Info as InfoMetric
+from prometheus_client.registry import Collector
 
 from cluster.version import VERSION
 from runtime.timers import aligned_delay_s
@@ -15,14 +16,31 @@ probability as a request hitting them. More frequent samples would need their ow
 _LAG_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 
 
-def process_registry(service: str = "", node: str = "") -> CollectorRegistry:
+class ProcessRegistry(CollectorRegistry):
+    """A registry that can remove the collectors of a service that restarts inside its process."""
+
+    def __init__(self) -> None:
+        self.removable: list[Collector] = []
+        """The collectors that were registered since this list was last cleared."""
+        super().__init__(auto_describe=False)
+
+    def register(self, collector: Collector) -> None:
+        super().register(collector)
+        self.removable.append(collector)
+
+    def unregister_removable(self) -> None:
+        while self.removable:
+            self.unregister(self.removable.pop())
+
+
+def process_registry(service: str = "", node: str = "") -> ProcessRegistry:
     """Returns a new registry with metrics for CPU, memory, descriptors, start time, garbage collection and the build.
 
     The global registry of prometheus_client is not used, because tests and simulations run many processes in one
     interpreter. The names follow Prometheus conventions: `process_cpu_seconds_total`, `process_resident_memory_bytes`,
     `process_open_fds`, `process_start_time_seconds`, `python_gc_collections_total`.
     """
-    registry = CollectorRegistry(auto_describe=False)
+    registry = ProcessRegistry()
     ProcessCollector(registry=registry)
     PlatformCollector(registry=registry)
     GCCollector(registry=registry)

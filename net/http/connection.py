@@ -188,6 +188,17 @@ class HttpConnection(HttpProtocol):
         """The request that is being handled, or whose response is being sent."""
         return self._current_request or self._next_request
 
+    def detach_if_idle(self) -> asyncio.Transport | None:
+        """Ends this protocol between two requests, and returns its open transport with reading paused."""
+        transport = self._transport
+        is_idle = not self.is_busy and not self._closing and self._reader.state is IDLE
+        if transport is None or not is_idle or transport.is_closing():
+            return None
+        transport.pause_reading()
+        transport.set_protocol(asyncio.Protocol())
+        self.connection_lost(None)
+        return transport
+
     def close_when_idle(self) -> None:
         self._closing = True
         if not self.is_busy and self._transport is not None:

@@ -142,6 +142,18 @@ class HttpConnections:
         self._none_left.clear()
         return cast("asyncio.Protocol", connection)  # asyncio accepts both protocol types
 
+    def detach_idle(self) -> list[asyncio.Transport]:
+        """Removes the idle connections, and returns their transports for another instance's `adopt`."""
+        transports = [connection.detach_if_idle() for connection in tuple(self._open)]
+        return [transport for transport in transports if transport is not None]
+
+    def adopt(self, transport: asyncio.Transport) -> None:
+        if not transport.is_closing():
+            protocol = self.accept()
+            transport.set_protocol(protocol)
+            protocol.connection_made(transport)
+            transport.resume_reading()
+
     def drain(self) -> None:
         """Makes the current clients reconnect; see `HttpConnection.drain`."""
         for connection in tuple(self._open):

@@ -14,9 +14,13 @@ ORIGINAL_GENERATION = 0
 
 
 class RestoreGeneration:
-    """Identifies the backup, if any, from which this process's data was restored. It is set at most once."""
+    """Identifies the backup, if any, from which this process's data was restored. It is set once per data set."""
 
     def __init__(self) -> None:
+        self.clear()
+
+    def clear(self) -> None:
+        """Forgets the generation, because the process's data is being replaced."""
         self.has_data: Callable[[], bool] | None = None
         """A callback that returns whether the process has joined a cluster, or None if it never stores data."""
         self._value: int | None = None

@@ -12,9 +12,12 @@ from cluster.deployment.catalog import SERVICES, config_class, find_spec, requir
 from cluster.deployment.variables import variable_names
 from cluster.external.directory import has_stop_progressed
 from cluster.service import Service, ServiceConfig
-from cluster.service import run as run_service
 from cluster.service.colocation import StartupCoordinator
+from cluster.service.runner import ServiceRunner, open_runtime
 from orrery.node.log_file import LogFile
+from orrery.snapshots.live import LiveCluster
+from orrery.snapshots.pages import SnapshotPages
+from plugin.local.state import ClusterDirectory
 from plugin.value_files import resolve_value_files
 from runtime.config import PREFIX, iter_values, load
 from runtime.logs import LOG_IDENTITY, configure_logs
@@ -38,6 +41,8 @@ RESERVED = {
     *variable_names(SERVICES),
 }
 """Environment variables that are not settings: `orrery env` exports them, or the command itself reads them."""
+
+LoadedService = tuple[type[Service[ServiceConfig]], ServiceConfig]
 
 
 class _InvalidStartupConfig(ValueError):
@@ -83,14 +88,7 @@ def serve_all(
             rotated_log.start()
         watch = None if cluster_dir is None else asyncio.create_task(exit_if_replaced(cluster_dir / "data", stop))
         try:
-            if len(loaded) == 1:
-                kind, config = loaded[0]
-                await run_service(kind, config, stop)
-                return
-            colocation = StartupCoordinator(service_needs([name for name, _ in wanted]), stop)
-            async with asyncio.TaskGroup() as group:
-                for kind, config in loaded:
-                    group.create_task(run_colocated(kind, config, stop, colocation), name=config.node)
+            await _run_nodes(loaded, stop, cluster_dir)
         finally:
             if watch is not None:
                 watch.cancel()
@@ -114,7 +112,7 @@ def _make_private(data_dir: str) -> None:
         restrict_to_owner(data_dir)
 
 
-def service_needs(services: Sequence[str]) -> dict[str, set[str]]:
+def _service_needs(services: Sequence[str]) -> dict[str, set[str]]:
     """Returns the services on which each service depends."""
     return {name: {other for other, _ in SERVICES[name].needs.values()} for name in services}
 
@@ -146,17 +144,37 @@ def _is_replaced(path: Path, descriptor: int) -> bool:
         return isinstance(error, FileNotFoundError | NotADirectoryError)
 
 
-async def run_colocated(
-    kind: type[Service[ServiceConfig]], config: ServiceConfig, stop: StopSignal, colocation: StartupCoordinator
-) -> None:
-    """Runs one of the services of this process until it is stopped."""
-    LOG_IDENTITY.set((kind.name, config.node))
-    await run_service(kind, config, stop, colocation)
+async def _run_nodes(loaded: Sequence[LoadedService], stop: StopSignal, cluster_dir: Path | None) -> None:
+    _, first_config = loaded[0]
+    colocation = None
+    live = None
+    snapshot_pages = None
+    if cluster_dir is not None:
+        directory = ClusterDirectory(str(cluster_dir))
+        if first_config.clock.single_process:
+            colocation = StartupCoordinator(_service_needs([kind.name for kind, _ in loaded]), stop)
+            live = LiveCluster(directory, colocation.clock_offset)
+        snapshot_pages = SnapshotPages(directory, live)
+
+    async def run_node(kind: type[Service[ServiceConfig]], config: ServiceConfig) -> None:
+        if colocation is not None:
+            LOG_IDENTITY.set((kind.name, config.node))
+        async with open_runtime(config) as runtime:
+            if colocation is not None:
+                await colocation.wait_for_dependencies(kind.name)
+            runner = ServiceRunner(kind, runtime, config, colocation)
+            if live is not None:
+                live.add_node(runner)
+            if snapshot_pages is not None:
+                snapshot_pages.add_routes(runner.admin_routes, config)
+            await runner.run(stop)
+
+    async with asyncio.TaskGroup() as group:
+        for kind, config in loaded:
+            group.create_task(run_node(kind, config), name=config.node)
 
 
-def load_service(
-    service: str, file: str | None, environment: Mapping[str, str], *, insecure: bool
-) -> tuple[type[Service[ServiceConfig]], ServiceConfig]:
+def load_service(service: str, file: str | None, environment: Mapping[str, str], *, insecure: bool) -> LoadedService:
     """Returns the service class and its configuration. The environment overrides the file. Raises OSError,
     ValueError.
     """

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import groupby
 from pathlib import Path
@@ -86,14 +86,10 @@ def _revert_removed_options(directory: ClusterDirectory, state: ClusterState, pr
 
 
 def create_resources(
-    directory: ClusterDirectory,
-    state: ClusterState,
-    project: Project,
-    on_wait: Callable[[], None],
-    restored: Collection[str] = (),
+    directory: ClusterDirectory, state: ClusterState, project: Project, on_wait: Callable[[], None]
 ) -> None:
-    """Creates the resources and runs their init files, except for the services that a template has `restored`."""
-    resources = {key: resource for key, resource in project.resources.items() if resource.service not in restored}
+    """Creates the resources and runs their init files."""
+    resources = project.resources
     if resources:
         asyncio.run(_create_resources(directory, state, project, resources))
     for key, resource in resources.items():

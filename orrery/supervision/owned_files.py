@@ -23,12 +23,8 @@ _MOUNTS = {"drives", "lost+found"}
 """The entries of a new node's directory on which, or in which, the user has mounted disks."""
 KAFKA_ADDRESS_FILE = "orrery-kafka-address"
 """The file in `config` with the published address of a container's Kafka port."""
-TEMPLATE = "orrery-template"
-"""The directory in `config` with the data that the reset of a test cluster restores."""
-SESSION_DATA = "orrery-session-data"
-"""The directory in `config` with the data that pytest's session fixtures have written to a test cluster."""
-STANDBY = "orrery-standby"
-"""The directory in `config` with the data of a test cluster's standby processes."""
+CHECKPOINTS = "orrery-checkpoints"
+"""The directory in `config` with the files that a restore or a reset gives to the nodes."""
 _HISTORIES = "chaos"
 _NODES = [f"{service}-{'[0-9]' * digits}" for service in SERVICES for digits in (1, 2)]
 _CERTIFICATES = (*_NODES, *filter(None, (spec.shared_certificate for spec in SERVICES.values())))
@@ -59,9 +55,7 @@ def _patterns() -> dict[str, list[str]]:
             "orrery-requests*",
             "orrery-sites",
             KAFKA_ADDRESS_FILE,
-            SESSION_DATA,
-            STANDBY,
-            TEMPLATE,
+            CHECKPOINTS,
             "shared-ports",
         ],
         "logs": [*logs, "console.history", "console.history.1"],

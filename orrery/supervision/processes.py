@@ -19,7 +19,7 @@ from plugin.local.liveness import is_alive, is_process_suspended, process_start_
 from runtime.platform import close_descriptors_from, signal_process
 
 _WAIT_STEP_S = 0.02
-_CHANNEL_DESCRIPTOR = 3
+_FIRST_DESCRIPTOR = 3
 """The first descriptor after the standard streams."""
 _started: "list[ChildProcess]" = []
 
@@ -97,13 +97,11 @@ class ChildProcess:
             return self.returncode
 
 
-def fork(
-    main: Callable[[], int], log: Path, environment: Mapping[str, str], directory: Path, channel: int | None = None
-) -> ChildProcess:
+def fork(main: Callable[[], int], log: Path, environment: Mapping[str, str], directory: Path) -> ChildProcess:
     """Forks a process that runs `main` and outlives this process and its terminal. Its output is appended to `log`.
 
     The child shares this process's imported modules. Imports dominate a service's startup time, so eight processes pay
-    for them once instead of eight times. It inherits no descriptor but `channel`, as number 3.
+    for them once instead of eight times. It inherits no descriptor.
     """
     sys.stdout.flush()
     sys.stderr.flush()
@@ -130,10 +128,8 @@ def fork(
             opened = os.open(path, flags, 0o600)
             os.dup2(opened, descriptor)
         os.dup2(1, 2)
-        if channel is not None and channel != _CHANNEL_DESCRIPTOR:
-            os.dup2(channel, _CHANNEL_DESCRIPTOR, inheritable=False)
         # The other descriptors include the lock of the cluster's directory, which the child must not hold.
-        close_descriptors_from(_CHANNEL_DESCRIPTOR if channel is None else _CHANNEL_DESCRIPTOR + 1)
+        close_descriptors_from(_FIRST_DESCRIPTOR)
         for name in removed_names:
             del os.environ[name]
         os.environ.update(changed_variables)

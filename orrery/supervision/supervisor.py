@@ -35,6 +35,7 @@ from orrery.cli.logs import find_exit_cause, last_lines
 from orrery.configuration.dev_mode import choose_dev_mode
 from orrery.configuration.shared_settings import merge_shared_settings
 from orrery.console.idle import CERTIFICATE, exec_idle_listener, open_listening_socket
+from orrery.snapshots.files import finish_interrupted_restore
 from orrery.supervision import fork_server, layout, processes
 from orrery.supervision.installations import check_installation
 from orrery.supervision.keys import create_key_file
@@ -250,6 +251,7 @@ class Supervisor:
         """
         if not names:
             return
+        finish_interrupted_restore(self.directory, state)
         self._prepare_nodes(state, names)
         if fork_server.is_required(self.directory):
             self.directory.save(state)
@@ -274,10 +276,10 @@ class Supervisor:
         insecure = state.ports_are_public or not is_loopback(state.host)
         return self.fork(partial(serve_nodes, self.directory, nodes, log, insecure=insecure), log)
 
-    def fork(self, main: Callable[[], int], log: Path, channel: int | None = None) -> processes.ChildProcess:
+    def fork(self, main: Callable[[], int], log: Path) -> processes.ChildProcess:
         """Forks a process with the environment of a node."""
         root = Path(__file__).resolve().parents[2]
-        return processes.fork(main, log, environment_for_nodes(os.environ), root, channel)
+        return processes.fork(main, log, environment_for_nodes(os.environ), root)
 
     def record(self, state: ClusterState, names: Sequence[str], child: processes.ChildProcess) -> None:
         """Records in the state that a process runs these nodes. The caller must then call `save_processes`."""
@@ -521,6 +523,14 @@ class Supervisor:
         is_gone = self._wait_for_exit(name, node, KILL_S_MAX)
         if not (is_gone and self.wait_for_servers(state, state.colocated_nodes(name))):
             raise OperatorError(f"{name} (pid {node.pid}) was killed, but the kernel has not ended it yet")
+
+    def kill_all(self, state: ClusterState) -> bool:
+        """Kills all nodes with SIGKILL. Returns False if an external server can still write to its data directory."""
+        for node in state.nodes.values():
+            processes.send_signal(node.pid, node.start, signal.SIGKILL)
+        for name, node in state.nodes.items():
+            self._wait_for_exit(name, node, KILL_S_MAX)
+        return self.wait_for_servers(state, list(state.nodes))
 
     def wait_for_servers(self, state: ClusterState, names: Sequence[str]) -> bool:
         """Waits until the keepers of nodes that have exited have ended their servers. Returns False on timeout."""

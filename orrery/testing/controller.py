@@ -2,7 +2,7 @@
 
 It reads `[id, operation, arguments]` from stdin and writes `[id, error, result]` to stdout, one JSON array per line. An
 error with a result means that a fixed port is taken, and the result describes the private network that it needs. It
-imports the services once and forks the nodes, so a reset imports nothing. When its parent exits or sends SIGTERM, it
+imports the services once and forks the nodes, so a restart imports nothing. When its parent exits or sends SIGTERM, it
 kills the nodes and deletes the directory.
 """
 
@@ -14,9 +14,9 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 
 from cluster.deployment.catalog import ALIASES, SERVICES, default_services, service_name
@@ -38,6 +38,9 @@ from orrery.project.options import combine_options, parse_ports_option, require_
 from orrery.project.other_servers import all_ports, find_other_clusters
 from orrery.project.port_guard import PortTakenError, reject_other_servers
 from orrery.project.seed import create_resources, run_seed_steps
+from orrery.snapshots.checkpoints import restore_services
+from orrery.snapshots.messages import SavepointRequest
+from orrery.snapshots.store import START
 from orrery.supervision import layout, processes
 from orrery.supervision.owned_files import hide_from_git
 from orrery.supervision.preload import preload_services
@@ -45,8 +48,7 @@ from orrery.supervision.supervisor import KILL_S_MAX, POLL_S, READY_S_MAX, Super
 from orrery.testing.command import RUN_MARKER, run_data_dir
 from orrery.testing.owned_rules import OwnedRules
 from orrery.testing.session_data import SessionData, with_stored_dependencies
-from orrery.testing.standby import Standbys
-from orrery.testing.template import restore_templates, save_templates
+from orrery.testing.starting_state import needs_new_processes, restore_secret_files, save_starting_state
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
 from plugin.local.liveness import process_start_time
@@ -75,8 +77,6 @@ class Controller:
         self._parent = os.getppid()
         self._is_terminated = False
         self._project: Project | None = None
-        self._standbys: Standbys | None = None
-        """None until the first reset."""
         self._sessions = [os.getsid(0)]
         """The sessions in which seed steps and the parent's command run."""
         self._commands: list[tuple[int, str]] = []
@@ -242,9 +242,11 @@ class Controller:
         inherited variables to remove before the others are set.
         """
         self._start_all(self._initial)
-        self._create_resources(())
-        save_templates(self._directory, self._initial)
-        self._run_seed_steps()
+        if self._project is not None:
+            record_new_cluster(self._directory, self._project)
+            create_resources(self._directory, self._initial, self._project, self.exit_if_orphaned)
+            run_seed_steps(self._directory, self._initial, self._project, self.exit_if_orphaned)
+        self.save_starting_state()
         return self._describe()
 
     def start_console(self) -> str:
@@ -253,8 +255,8 @@ class Controller:
             return self._supervisor.start_console(self._initial)
 
     def save_starting_state(self) -> None:
-        """Makes resets restore the current data of the services that have a template."""
-        save_templates(self._directory, self._initial)
+        """Makes resets restore the current data."""
+        save_starting_state(self._directory, self._directory.require_state())
 
     def attach(self, data_dir: str, timeout_s: float) -> dict[str, object]:
         """Replaces `create` and `up` for the cluster of `orrery run`, whose own controller still deletes it."""
@@ -320,7 +322,6 @@ class Controller:
         return format_recent_errors(str(self._directory.root), self._command_start_wall_s)
 
     def add_fault(self, rule: str, probability: float, seed: int | None) -> str:
-        self._start_remaining_services()
         return self._rules.add(rule, probability, seed)
 
     def count_fault(self, rule_id: str) -> dict[str, int]:
@@ -330,7 +331,6 @@ class Controller:
         return self._rules.remove(rule_id)
 
     def advance_clock(self, duration: float | str) -> dict[str, list[str]]:
-        self._start_remaining_services()
         result = clock.advance(str(self._directory.root), clock.parse_seconds(duration))
         return {"pending": list(result.pending), "capped": list(result.capped)}
 
@@ -368,7 +368,6 @@ class Controller:
     def partition(self, sides: Sequence[Sequence[str]], one_way: bool) -> None:
         if not sides:
             raise OperatorError("partition needs at least one group of nodes")
-        self._start_remaining_services()
         faults.partition(self._directory, sides, one_way=one_way)
 
     def heal(self) -> None:
@@ -377,71 +376,55 @@ class Controller:
             self._start_all(state)
 
     def record_requests(self) -> None:
-        self._start_remaining_services()
         self._session_data.record_from_start()
 
     def begin_session_fixture(self, is_unused: bool) -> None:
-        self._start_remaining_services()
         self._session_data.begin_fixture(is_unused=is_unused)
 
     def end_session_fixture(self) -> bool:
-        return self._session_data.end_fixture(saves_all=self._has_seed_steps)
+        return self._session_data.end_fixture()
 
     def discard_session_data(self) -> None:
         self._session_data.discard()
 
-    def reset(self, keep: str = "") -> None:
-        """Replaces all processes with new ones, and applies `[create]`. The new ones have no data but their templates,
-        that of session fixtures, and that of the services in `keep`.
+    def reset(self, keep: str = "") -> list[str]:
+        """Ends all faults, and restores the starting state with the data of session fixtures, except for the services
+        in `keep`. Returns the services that were restarted.
         """
         if self._directory.load() is None:
             raise OperatorError("`orrery reset` has deleted the test cluster and its keys; use `Cluster.reset` instead")
-        state = self._initial
         kept = self._services_to_keep(keep)
         self._rules.synchronize()
-        self._flush_requests()
-        if self._standbys is None:
-            self._standbys = Standbys(self._supervisor, state, self._timeout_s, self.exit_if_orphaned)
-            self._cleanup.callback(self._standbys.close)
         with self._directory.locked():
-            saved = self._session_data.begin_reset(state)
-            self._standbys.begin_reset(kept | saved)
-            if not self._kill_all():
-                raise OperatorError("a server of the cluster was killed, but has not exited yet; reset it again")
-            # A node that was added before `attach` becomes an initial member.
-            state.member_ids = {}
-            state.left = []
-            restored = self._restore_files(kept, saved)
-            if not self._standbys.take_over():
-                self._start_all(state)
-            self._standbys.end_reset()
-        if state.console_pid is not None:
-            self.start_console()
-        # With seed steps, a session fixture saves all services, so the saved data has the results of the steps.
-        is_seeded = bool(saved) and self._has_seed_steps
-        if not is_seeded:
-            if self._project is not None and self._project.has_scripts:
-                reject_other_servers(self._project, self._directory, state)
-            self._create_resources(restored | saved | kept)
-            self._run_seed_steps()
+            state = self._directory.require_state()
+            sources = dict.fromkeys(self._initial.services, START) | self._session_data.begin_reset(state)
+            sources = {service: checkpoint_id for service, checkpoint_id in sources.items() if service not in kept}
+            if needs_new_processes(self._directory, self._initial, state):
+                self._flush_requests()
+                state = self._return_to_initial_members(state)
+                restore_secret_files(self._directory, sources)
+            request = SavepointRequest(sources, ends_faults=True)
+            restarted = restore_services(self._supervisor, state, request, self.exit_if_orphaned)
         self._session_data.end_reset()
+        return restarted
 
-    def _restore_files(self, kept: set[str], saved: set[str]) -> set[str]:
-        """Resets the data, partition rules and secrets of the stopped nodes. Returns the services with a template."""
-        state = self._initial
-        excluded = [name for name, node in state.nodes.items() if node.service in kept | saved]
-        restored = restore_templates(self._directory, state, excluded)
-        self._session_data.restore(state, saved - kept)
-        for node in cluster_nodes(state):
-            self._directory.partition_rules_path(node.name).unlink(missing_ok=True)
-            if node.service.name not in kept:
-                for name in node.service.secret_files:
-                    (self._directory.secrets / name).unlink(missing_ok=True)
-        return restored
-
-    @property
-    def _has_seed_steps(self) -> bool:
-        return self._project is not None and bool(self._project.commands or self._project.init)
+    def _return_to_initial_members(self, current: ClusterState) -> ClusterState:
+        """Kills the nodes, and returns the state with which they are started again."""
+        self._supervisor.kill_all(current)
+        for name in current.nodes.keys() - self._initial.nodes.keys():
+            shutil.rmtree(self._directory.data_path(name), ignore_errors=True)
+        for name in current.nodes:
+            self._directory.partition_rules_path(name).unlink(missing_ok=True)
+        # A node that was added before `attach` becomes an initial member.
+        self._initial = replace(
+            self._initial,
+            member_ids={},
+            left=[],
+            cuts=[],
+            console_pid=current.console_pid,
+            console_start=current.console_start,
+        )
+        return self._initial
 
     def _services_to_keep(self, keep: str) -> set[str]:
         names = [service_name(name) for name in layout.parse_services(keep or None) or ()]
@@ -450,12 +433,7 @@ class Controller:
                 raise OperatorError(f"keep: {unknown_name('service', name, [*SERVICES, *ALIASES])}")
         return set(with_stored_dependencies(names)).intersection(self._initial.services)
 
-    def prepare_standby(self) -> None:
-        if self._standbys is not None:
-            self._standbys.prepare()
-
     def leader(self, service: str) -> str:
-        self._start_remaining_services()
         service = service_name(service)
         deadline_s = time.monotonic() + self._timeout_s
         while True:
@@ -471,28 +449,14 @@ class Controller:
             time.sleep(POLL_S)
 
     def status(self) -> list[dict[str, object]]:
-        self._start_remaining_services()
         cluster_status = status.collect_status(self._directory, self._directory.require_state())
         return [asdict(row) for row in cluster_status.rows]
-
-    def _start_remaining_services(self) -> None:
-        if self._standbys is not None:
-            self._standbys.start_all()
 
     def _start_all(self, state: ClusterState) -> None:
         self._supervisor.start_all(state, self.exit_if_orphaned)
         # The gateway routes only to registered nodes. In one process, it starts after they have registered.
         if state.profile != "small":
             wait_until_registered(self._directory, state, REGISTERED_S_MAX)
-
-    def _create_resources(self, restored: Collection[str]) -> None:
-        if self._project is not None:
-            record_new_cluster(self._directory, self._project)
-            create_resources(self._directory, self._initial, self._project, self.exit_if_orphaned, restored)
-
-    def _run_seed_steps(self) -> None:
-        if self._project is not None:
-            run_seed_steps(self._directory, self._initial, self._project, self.exit_if_orphaned)
 
     def _end_commands(self) -> None:
         if self._project is not None or self._command_start_wall_s:
@@ -504,26 +468,20 @@ class Controller:
         first_nodes = [state.colocated_nodes(name)[0] for name in names]
         return list(dict.fromkeys(first_nodes))
 
-    def _kill_all(self) -> bool:
-        """Kills the nodes, including those that an `orrery` command started in this directory.
-
-        Returns False if an external server can still write to its data directory.
-        """
+    def _kill_all(self) -> None:
+        """Kills the console and the nodes, including those that an `orrery` command started in this directory."""
         states = [self._initial]
         with suppress(OperatorError):
             states.append(self._directory.require_state())
         latest = states[-1]
-        victims = {(node.pid, node.start) for state in states for node in state.nodes.values()}
-        victims.add((latest.console_pid, latest.console_start))
-        for pid, start in victims:
-            processes.send_signal(pid, start, signal.SIGKILL)
+        processes.send_signal(latest.console_pid, latest.console_start, signal.SIGKILL)
         for child in self._supervisor.children.values():
             if child.poll() is None:
                 os.kill(child.pid, signal.SIGKILL)
                 child.wait()
-        for pid, start in victims:
-            processes.wait_for_exit(pid, start, KILL_S_MAX)
-        return self._supervisor.wait_for_servers(latest, list(latest.nodes))
+        for state in states:
+            self._supervisor.kill_all(state)
+        processes.wait_for_exit(latest.console_pid, latest.console_start, KILL_S_MAX)
 
 
 def _wait_for_input(timeout_s: float) -> bool:
@@ -562,7 +520,6 @@ def main() -> None:
                 except (OperatorError, OSError) as error:
                     response = [request_id, str(error), None]
                 responses.write(json.dumps(response).encode() + b"\n")
-                controller.prepare_standby()
     # Finalizing the interpreter would take longer than the whole cleanup.
     sys.stderr.flush()
     os._exit(0)

@@ -4,28 +4,20 @@ The request log shows which services a fixture has written to. Only their data i
 them since the last reset, so a test's data never becomes part of the starting state.
 """
 
-import shutil
-import signal
-import time
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
-from pathlib import Path
+from collections.abc import Collection
 
-from cluster.deployment.catalog import SERVICES, import_service_module, services_with_module
+from cluster.deployment.catalog import SERVICES
 from cluster.pipeline.log_entry import RECORD_S_MAX
 from orrery.requests.cluster_log import cluster_logs
 from orrery.requests.node_log import Lease, NodeLog
-from orrery.supervision import layout, processes
-from orrery.supervision.owned_files import SESSION_DATA
+from orrery.snapshots.checkpoints import checkpoint_path, delete_checkpoint, save_checkpoint
+from orrery.supervision import layout
 from plugin.admin_client import Unreachable
-from plugin.local.environment import client_variables_with_secrets
-from plugin.local.liveness import is_alive, is_process_suspended
-from plugin.local.mirror import forget_copies, mirror
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.terminal import print_error
 
+_CHECKPOINT = "session"
 _LEASE = Lease("session fixtures", RECORD_S_MAX)
-_PAUSE_POLL_S = 0.001
 
 
 class SessionData:
@@ -33,7 +25,7 @@ class SessionData:
 
     def __init__(self, directory: ClusterDirectory) -> None:
         self._directory = directory
-        self._root = directory.root / "config" / SESSION_DATA
+        self._root = checkpoint_path(directory, _CHECKPOINT)
         self._logs: list[NodeLog] = []
         """The logs that have recorded every request since the cluster had its starting state."""
         self._pids: dict[str, int | None] = {}
@@ -67,43 +59,32 @@ class SessionData:
         self._used |= used
         self._is_in_fixture = True
 
-    def end_fixture(self, *, saves_all: bool) -> bool:
-        """Saves the services that the fixture has written to, or with `saves_all` every service if it has written.
-
-        Returns False if a reset will delete what it has written.
-        """
+    def end_fixture(self) -> bool:
+        """Saves the services that the fixture has written to. Returns False if a reset will delete that data."""
         self._is_in_fixture = False
         _, written = self._read_logs()
         if not written:
             return True
         state = self._directory.require_state()
-        services = set(state.services if saves_all else with_stored_dependencies(written))
-        if used := services & self._used:
-            names = ", ".join(sorted(used))
-            cause = f"it ran after tests or fixtures that may have used {names}; make that fixture autouse"
-        elif not self._save(state, services):
-            cause = "it cannot be copied, for example because of an unlogged table or a tablespace"
-        else:
+        services = set(with_stored_dependencies(written))
+        used = services & self._used
+        if not used:
+            save_checkpoint(self._directory, state, _CHECKPOINT, services)
             return True
         self._used |= written
-        self._problem = f"each reset deletes what a session fixture wrote to {', '.join(sorted(written))}: {cause}"
+        self._problem = (
+            f"each reset deletes what a session fixture wrote to {', '.join(sorted(written))}: it ran after tests or"
+            f" fixtures that may have used {', '.join(sorted(used))}; make that fixture autouse"
+        )
         return False
 
-    def begin_reset(self, state: ClusterState) -> set[str]:
-        """Returns the services that have saved data."""
+    def begin_reset(self, state: ClusterState) -> dict[str, str]:
+        """Returns the checkpoint of each service that has saved data."""
         self._logs = []
         self._used = set(SERVICES)
         if self._problem:
             print_error(f"warning: {self._problem}")  # pytest shows it with each test that fails.
-        return {node.service for name, node in state.nodes.items() if (self._root / name).exists()}
-
-    def restore(self, state: ClusterState, services: Collection[str]) -> None:
-        """Gives the stopped nodes of these services their saved data."""
-        for name, node in state.nodes.items():
-            if node.service in services:
-                if not SERVICES[node.service].external:  # Orrery's truncations keep a file's time.
-                    forget_copies(self._directory.data_path(name))
-                mirror(self._root / name, self._directory.data_path(name))
+        return {node.service: _CHECKPOINT for name, node in state.nodes.items() if (self._root / name).exists()}
 
     def end_reset(self) -> None:
         """Continues to record for a session fixture that has reset the cluster."""
@@ -115,8 +96,7 @@ class SessionData:
         self._problem = ""
         self._is_in_fixture = False
         if self._root.exists():
-            forget_copies(self._directory.root / "data")
-            shutil.rmtree(self._root)
+            delete_checkpoint(self._directory, self._directory.require_state(), _CHECKPOINT)
 
     def _read_logs(self) -> tuple[set[str], set[str]]:
         """Returns the services that have had requests since the last call, and those that these may have changed."""
@@ -141,56 +121,7 @@ class SessionData:
                     written.add(service)
         return requested, written
 
-    def _save(self, state: ClusterState, services: Collection[str]) -> bool:
-        """Replaces the saved data of all of these services, or of none."""
-        staging = self._root / "new"
-        nodes = [name for name, node in state.nodes.items() if node.service in services]
-        try:
-            if not self._copy(state, nodes, staging):
-                return False
-            for name in nodes:
-                shutil.rmtree(self._root / name, ignore_errors=True)
-                (staging / name).mkdir(mode=0o700, exist_ok=True)
-                (staging / name).rename(self._root / name)
-            return True
-        finally:
-            shutil.rmtree(staging, ignore_errors=True)
-            for name in nodes:
-                forget_copies(self._directory.data_path(name))
-
-    def _copy(self, state: ClusterState, nodes: Collection[str], target: Path) -> bool:
-        """Copies the data of nodes without closing their clients' connections. Returns whether it has succeeded."""
-        remaining = set(nodes)
-        for service in services_with_module("operations.template"):
-            copies = {name: target / name for name in nodes if state.nodes[name].service == service}
-            if not copies:
-                continue
-            variables = client_variables_with_secrets(self._directory, state)
-            import_service_module(service, "operations.template").save_template(self._directory, variables, copies)
-            if not any(path.exists() for path in copies.values()):
-                return False
-            remaining -= copies.keys()
-        with _paused(state, remaining):  # The copy is then what a crash would leave.
-            for name in remaining:
-                mirror(self._directory.data_path(name), target / name)
-        return True
-
 
 def with_stored_dependencies(services: Collection[str]) -> list[str]:
     """Returns the services, and those in which they store data. An external server needs only its own files."""
     return layout.services_with_dependencies(sorted(services), "small")
-
-
-@contextmanager
-def _paused(state: ClusterState, names: Collection[str]) -> Iterator[None]:
-    running = {(node.pid, node.start) for name, node in state.nodes.items() if name in names}
-    try:
-        for pid, start in running:
-            processes.send_signal(pid, start, signal.SIGSTOP)
-        for pid, start in running:
-            while pid and is_alive(pid, start) and not is_process_suspended(pid):
-                time.sleep(_PAUSE_POLL_S)
-        yield
-    finally:
-        for pid, start in running:
-            processes.send_signal(pid, start, signal.SIGCONT)

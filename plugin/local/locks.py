@@ -44,6 +44,18 @@ def hold_command_lock(path: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
+@contextmanager
+def try_command_lock(path: Path) -> Iterator[bool]:
+    """Yields whether the lock file of a cluster's directory was free. If so, the block holds it."""
+    with path.open("rb") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            yield False
+        else:
+            yield True
+
+
 def wait_for_release(paths: Collection[Path], within_s: float = RELEASE_S_MAX) -> bool:
     """Waits until no process locks any of the files. Returns False on timeout."""
     deadline_s = time.monotonic() + within_s

@@ -1,22 +1,26 @@
 """Makes a directory equal to another one, by copying only the files that have changed since the last time.
 
-A copy and its original get a modification time in 1970, which any write replaces. Either tree may belong to a less
-privileged user, so all access is relative to open directories, and no link is followed.
+A file that is copied gets a random modification time before 1987, its stamp, which any write replaces. Copies keep the
+stamp, so two files with the same stamp and size are equal. Either tree may belong to a less privileged user, so all
+access is relative to open directories, and no link is followed.
 """
 
 import os
+import secrets
 import shutil
 import stat
-import zlib
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
+from runtime.platform import sync_file
+
 _CHUNK_BYTES = 1 << 20
+_STAMP_S_MAX = 1 << 29
 
 
 def mirror(source: Path, target: Path, excluded: Collection[str] = ()) -> None:
-    """Gives `target` exactly the files and directories of `source`, which must not change while it has copies.
+    """Gives `target` exactly the files and directories of `source`, and syncs them.
 
     The top-level entries in `excluded` are left as they are.
     Raises OSError, also for a link or a special file in `source`.
@@ -27,21 +31,13 @@ def mirror(source: Path, target: Path, excluded: Collection[str] = ()) -> None:
         _copy_owner(source_fd, target_fd)
 
 
-def forget_copies(directory: Path) -> None:
-    """Marks all files as changed, so that the directory can become the copy of another source."""
-    for _, _, files, parent in os.fwalk(directory):
-        for name in files:
-            with suppress(FileNotFoundError):
-                os.utime(name, dir_fd=parent, follow_symlinks=False)
-
-
 def _mirror(source: int, target: int, excluded: Collection[str] = ()) -> None:
     wanted = {each.name: each.is_dir(follow_symlinks=False) for each in os.scandir(source) if each.name not in excluded}
     kept = set()
     for entry in [each for each in os.scandir(target) if each.name not in excluded]:
         is_directory = entry.is_dir(follow_symlinks=False)
-        is_unchanged = is_directory or entry.stat(follow_symlinks=False).st_mtime == _stamp(entry.name)
-        if is_unchanged and wanted.get(entry.name) == is_directory:
+        is_wanted = wanted.get(entry.name) == is_directory
+        if is_wanted and (is_directory or _is_same_file(entry.name, source, target)):
             kept.add(entry.name)
         elif is_directory:
             shutil.rmtree(entry.name, dir_fd=target)
@@ -57,6 +53,14 @@ def _mirror(source: int, target: int, excluded: Collection[str] = ()) -> None:
                     _copy_owner(old, new)
         elif name not in kept:
             _copy_file(name, source, target)
+    sync_file(target)
+
+
+def _is_same_file(name: str, source: int, target: int) -> bool:
+    old = os.stat(name, dir_fd=source, follow_symlinks=False)
+    new = os.stat(name, dir_fd=target, follow_symlinks=False)
+    has_stamp = old.st_mtime < _STAMP_S_MAX
+    return has_stamp and old.st_mtime == new.st_mtime and old.st_size == new.st_size  # Orrery's truncations keep times.
 
 
 def _copy_file(name: str, source: int, target: int) -> None:
@@ -64,19 +68,19 @@ def _copy_file(name: str, source: int, target: int) -> None:
         _opened(name, os.O_NONBLOCK, source) as old,
         _opened(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, target) as new,
     ):
-        if not stat.S_ISREG(os.fstat(old).st_mode):
+        status = os.fstat(old)
+        if not stat.S_ISREG(status.st_mode):
             raise OSError(f"{name} is not a regular file")
-        os.utime(old, (_stamp(name), _stamp(name)))  # This precedes the read, so that no later write is missed.
+        stamp_s = status.st_mtime
+        if stamp_s >= _STAMP_S_MAX:
+            stamp_s = secrets.randbelow(_STAMP_S_MAX)
+            os.utime(old, (stamp_s, stamp_s))  # This precedes the read, so that no later write is missed.
         while chunk := os.read(old, _CHUNK_BYTES):
             while chunk:
                 chunk = chunk[os.write(new, chunk) :]
         _copy_owner(old, new)
-        os.utime(new, (_stamp(name), _stamp(name)))
-
-
-def _stamp(name: str) -> int:
-    """Returns the modification time of a copy. It depends on the name, so that a renamed file counts as changed."""
-    return zlib.crc32(os.fsencode(name)) & 0xFFFFFF
+        sync_file(new)
+        os.utime(new, (stamp_s, stamp_s))
 
 
 def _copy_owner(old: int, new: int) -> None:

@@ -62,14 +62,18 @@ class RealDisk:
             os.makedirs(self.root, exist_ok=True)
             if not os.access(self.root, os.W_OK | os.X_OK):
                 raise PermissionError(errno.EACCES, "the data directory cannot be written", self.root)
-        self.readers = ThreadPoolExecutor(READ_THREADS_MAX, "disk-read")
-        self.writers = ThreadPoolExecutor(WRITE_THREADS_MAX, "disk-write")
+        self._create_pools()
+        self.open_files: set[RealFile] = set()
         self.write_behind = WriteBehind()
         self.direct_writer = DirectWriter()
         self.quota = DiskQuota(self.root, room_file)
         self._remover = FileRemover()
         self._locks: dict[str, int] = {}
         self.boot_id = boot_id()
+
+    def _create_pools(self) -> None:
+        self.readers = ThreadPoolExecutor(READ_THREADS_MAX, "disk-read")
+        self.writers = ThreadPoolExecutor(WRITE_THREADS_MAX, "disk-write")
 
     async def open(self, path: str, *, create: bool = False, private: bool = False) -> "RealFile":
         full = self.resolve(path)
@@ -139,11 +143,23 @@ class RealDisk:
         if path not in self._locks:
             self._locks[path] = await _run_blocking(self.readers, _lock_file, self.resolve(path))
 
-    def close(self) -> None:
-        """Releases the locks and lets the threads exit when they finish. Process exit has the same effect."""
+    def release(self) -> None:
+        """Waits for the calls in progress, and closes all files and locks, so that the files can be replaced."""
+        self.readers.shutdown()
+        self.writers.shutdown()
+        self._create_pools()
+        for file in tuple(self.open_files):
+            file.close_blocking()
+        self._unlock()
+
+    def _unlock(self) -> None:
         for descriptor in self._locks.values():
             os.close(descriptor)
         self._locks.clear()
+
+    def close(self) -> None:
+        """Releases the locks and lets the threads exit when they finish. Process exit has the same effect."""
+        self._unlock()
         self.readers.shutdown(wait=False)
         self.writers.shutdown(wait=False)
         self.write_behind.close()
@@ -169,6 +185,7 @@ class RealFile:
         self.path = path
         self._descriptor = descriptor
         self._disk = disk
+        disk.open_files.add(self)
         self._unsynced = UnsyncedRanges()
         # A cancelled task leaves its thread running. Closing the descriptor then could redirect its write to the next
         # file opened, so the last user closes it.
@@ -291,6 +308,7 @@ class RealFile:
             if self._closed:
                 return False
             self._closed = True
+            self._disk.open_files.discard(self)
             return self._users == 0
 
     async def _run_in_pool(self, pool: ThreadPoolExecutor, function: Callable[[int, *Ts], T], *arguments: *Ts) -> T:

@@ -30,7 +30,7 @@ class SystemRandomness(random.SystemRandom):
     bytes = random.SystemRandom.randbytes
 
 
-def real_runtime(data_dir: str, cut_links_file: str = "", room_file: str = "", net: Net | None = None) -> Runtime:
+def real_runtime(data_dir: str, cut_links_file: str = "", room_file: str = "") -> Runtime:
     """Returns the production runtime. Its disk is rooted at `data_dir`, which is created if it is missing.
 
     `cut_links_file` injects network partitions, and `room_file` limits free space; see `cut_links.py` and `quota.py`.
@@ -38,7 +38,7 @@ def real_runtime(data_dir: str, cut_links_file: str = "", room_file: str = "", n
     Raises OSError if the directory cannot be created or written.
     """
     disk = RealDisk(data_dir, room_file)
-    net = net or EventLoopNet()
+    net: Net = EventLoopNet()
     if cut_links_file:
         net = PartitionableNet(net, cut_links_file)
     return Runtime(SystemClock(), SystemRandomness(), disk, net, ProcessWorker(disk.root), notify_while_busy)

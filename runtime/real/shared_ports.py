@@ -48,15 +48,12 @@ class SharedAddress(NamedTuple):
 class SharedPortsNet:
     """A `Net` whose listeners on selected ports also accept connections on a port that processes share."""
 
-    def __init__(
-        self, net: Net, addresses: Sequence[SharedAddress], directory: str, are_free: asyncio.Event | None = None
-    ) -> None:
-        """Wraps `net`. Processes pass the sockets of `addresses` via `directory`, after `are_free` is set."""
+    def __init__(self, net: Net, addresses: Sequence[SharedAddress], directory: str) -> None:
+        """Wraps `net`. Processes pass the sockets of `addresses` via `directory`."""
         self._net = net
         self.connect = net.connect
         self._addresses = addresses
         self._directory = directory
-        self._are_free = are_free
         self._tasks: set[asyncio.Task[None]] = set()
         self.accept_delay_s: Callable[[], float] = lambda: 0.0
         """A function that returns the seconds for which this process lets others accept a connection first."""
@@ -102,8 +99,6 @@ class SharedPortsNet:
         protocol = "tcp" if kind == socket.SOCK_STREAM else "udp"
         name = socket_name(shared_address.host, shared_address.port, protocol)
         attempts = 0
-        if self._are_free is not None:
-            await self._are_free.wait()
         while True:
             try:
                 received = await receive_socket(self._directory, name)

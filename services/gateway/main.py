@@ -165,6 +165,10 @@ class GatewayService(Service[GatewayConfig]):
             Check("upstreams known", not (unknown and is_starting), detail),
         ]
 
+    def count_changes(self) -> int:
+        # Any request can change the response cache, a rate limit or a circuit breaker.
+        return super().count_changes() + self.process.request_metrics.count_own()
+
     def notices(self) -> list[str]:
         notices = []
         if self._reloader.fault:

@@ -102,6 +102,9 @@ class LockService(Service[LockConfig]):
     def quorum_detector(self) -> QuorumDetector:
         return ConditionDetector(lambda: not self._kv.is_reachable, "this node cannot reach kv", KV_UNREACHABLE_S)
 
+    def count_changes(self) -> int:
+        return super().count_changes() + self.process.request_metrics.count_own()  # Sessions and queues are cached.
+
     async def drain(self) -> None:
         self._elections.stop()
         await self._locks.drain(self.config.lock.drain_ms / 1000)

@@ -203,3 +203,7 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         self._api = TelemetryApi(self.traces, self.logs, clock, dropped)
         for port in self.client_ports:
             self._api.register(port.server)
+
+    async def close(self) -> None:
+        self.process.pipeline.remove(self.drops)
+        await super().close()

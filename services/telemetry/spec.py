@@ -42,7 +42,6 @@ SPEC = ServiceSpec(
     examples=("curl {jaeger}/api/services",),
     command="search traces and logs, and manage rules and alerts",
     is_optional=True,
-    observes_others=True,
     real_time_uses="samples, rules and retention",
     extra_modules=("numpy", "opentelemetry.proto", "promql_parser", "re2", "yaml"),
 )

@@ -238,12 +238,6 @@ class Membership:
         self._name_taken = loop.create_future()
         self._due_s = loop.time() + aligned_delay_s(options.tick_s)
         self._timer = loop.call_at(self._due_s, self._tick)
-        self.join_now()
-
-    def join_now(self) -> None:
-        """Contacts the seeds without the delay that earlier failures have caused."""
-        if self._join_task is not None:
-            self._join_task.cancel()
         if self._options.seeds and not self._stopped:
             self._join_task = asyncio.get_running_loop().create_task(self._join_loop(), name="membership/seek")
             self._join_task.add_done_callback(report_task_failure)

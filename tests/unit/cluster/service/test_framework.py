@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry
 
 from cluster.jobs import spawn_job
 from cluster.service import Process, Service, ServiceConfig, run
-from cluster.service.framework import serve
+from cluster.service.runner import serve
 from cluster.telemetry import Check
 from cluster.telemetry.config import AdminSection
 from runtime.process import StopSignal

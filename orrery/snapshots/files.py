@@ -1,0 +1,82 @@
+"""The files of checkpoints, and the marker that makes their restore atomic.
+
+A restore maps services to checkpoints. While the marker exists, the nodes' data may be a mixture, so the next start of
+any node first gives them the files that the marker names.
+"""
+
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgspec
+
+from orrery.supervision.owned_files import CHECKPOINTS
+from plugin.errors import OperatorError
+from plugin.local.mirror import mirror
+from plugin.local.state import ClusterDirectory, ClusterState, write_atomically
+from runtime.platform import sync_directory
+
+_MARKER = "restoring.json"
+
+
+def checkpoints_dir(directory: ClusterDirectory) -> Path:
+    """Returns the folder that has the checkpoints and the marker."""
+    return directory.root / "config" / CHECKPOINTS
+
+
+def checkpoint_path(directory: ClusterDirectory, checkpoint_id: str) -> Path:
+    """Returns the folder that has the checkpoint's data directory for each node."""
+    return checkpoints_dir(directory) / checkpoint_id
+
+
+def measure_bytes(directory: ClusterDirectory, checkpoint_id: str) -> int:
+    """Returns the size of a checkpoint's files. Raises OperatorError if they are missing."""
+    path = checkpoint_path(directory, checkpoint_id)
+    if not path.is_dir():
+        raise OperatorError(f"cannot restore: {path} has been deleted")
+    return sum(file.lstat().st_size for file in path.rglob("*"))
+
+
+def require_free_space(directory: ClusterDirectory, size_bytes: int) -> None:
+    """Raises OperatorError unless the disk could hold a copy of the checkpoint."""
+    free_bytes = shutil.disk_usage(directory.root / "data").free
+    if free_bytes < size_bytes:
+        raise OperatorError(
+            f"the disk is full: a restore needs {size_bytes:,} free bytes in {directory.root}, and there are"
+            f" {free_bytes:,}; nothing was restored"
+        )
+
+
+def write_marker(directory: ClusterDirectory, sources: Mapping[str, str]) -> None:
+    """Durably records the checkpoint of each service, for the case that the restore is interrupted."""
+    write_atomically(checkpoints_dir(directory) / _MARKER, msgspec.json.encode(sources))
+    sync_directory(checkpoints_dir(directory))
+
+
+def remove_marker(directory: ClusterDirectory) -> None:
+    """Durably records that the restore is complete."""
+    (checkpoints_dir(directory) / _MARKER).unlink()
+    sync_directory(checkpoints_dir(directory))
+
+
+def restore_node_files(directory: ClusterDirectory, node: str, checkpoint_id: str) -> None:
+    """Gives a stopped node its files from a checkpoint, or an empty directory if the checkpoint has none."""
+    source = checkpoint_path(directory, checkpoint_id) / node
+    source.mkdir(mode=0o700, exist_ok=True)
+    mirror(source, directory.data_path(node))
+
+
+def restore_files(directory: ClusterDirectory, state: ClusterState, sources: Mapping[str, str]) -> None:
+    """Gives the stopped nodes of each service in `sources` the files of its checkpoint."""
+    for name, node in state.nodes.items():
+        if node.service in sources:
+            restore_node_files(directory, name, sources[node.service])
+
+
+def finish_interrupted_restore(directory: ClusterDirectory, state: ClusterState) -> None:
+    """Restores the files that the marker names, if there is one. No node is running then."""
+    marker = checkpoints_dir(directory) / _MARKER
+    if marker.exists():
+        sources = msgspec.json.decode(marker.read_bytes(), type=dict[str, str])
+        restore_files(directory, state, sources)
+        remove_marker(directory)
