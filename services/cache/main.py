@@ -24,6 +24,7 @@ from services.cache.replication.snapshot import CacheStateMachine
 from services.cache.replication.state import CacheState
 from services.cache.requests.faults import RedisFaultSupport, list_connections
 from services.cache.requests.protocol import PROTOCOL, RedisProtocol
+from services.cache.savepoints import CacheSavepoints
 from services.cache.server.cluster_port import ClusterPort
 from services.cache.server.links import RaftReplicationLinks
 from services.cache.server.port import CachePort
@@ -111,6 +112,7 @@ class CacheService(ReplicatedService[CacheConfig]):
         primary = replication.primary
         journal = replication.journal
         isolation = replication.isolation
+        self.savepoints = CacheSavepoints(state, replica, journal)
         self._register_metrics()
 
         listen = section.listen, section.relay_listen

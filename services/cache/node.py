@@ -326,8 +326,8 @@ class Node(NodeBase):
                 for key in command.keys_of(argv):
                     if not keyspace.is_key_writable(session.database, key):
                         raise CommandError("TRYAGAIN a key has moved to another node")
-            if keyspace.frozen is not None:
-                keyspace.frozen.save_before_write(command.keys_of(argv))
+            if keyspace.views:
+                keyspace.save_before_write(command.keys_of(argv))
             if keyspace.rewrites:
                 keyspace.rewrites.clear()
             try:

@@ -124,6 +124,18 @@ def xread(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     return BlockOnKeys(options.keys, options.block_s, again=again)
 
 
+def rewind_blocked_xread(session: Session, argv: Argv, key: bytes) -> Argv:
+    """Returns a blocked XREAD that waits for the next entry of a stream whose last ID may have gone back."""
+    stream = session.database.bucket_of(key).get(key)
+    last_id = stream.last_id if type(stream) is Stream else 0
+    keys = _stream_keys(argv)
+    words = list(argv)
+    for position, name in enumerate(keys, start=len(argv) - len(keys)):
+        if name == key and _parse_last_seen_id(None, argv[position]) > last_id:
+            words[position] = format_stream_id(last_id)
+    return words
+
+
 def _parse_last_seen_id(stream: Stream | None, arg: bytes) -> int:
     if arg in {b"$", b"+"}:
         if stream is None:

@@ -104,7 +104,7 @@ def _set(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
     expiry_buckets = deadlines.buckets
     effects = keyspace.effects
     memory = keyspace.memory
-    is_tracked = keyspace.has_observers or keyspace.frozen is not None or memory is not None
+    is_tracked = keyspace.has_observers or keyspace.views or memory is not None
     mset = [b"MSET"]
     for argv in calls:
         if argv[0] != name:
@@ -168,7 +168,7 @@ def _incr(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
         return 0
     effects = keyspace.effects
     is_merged = keyspace.is_merge_enabled
-    is_tracked = keyspace.has_observers or keyspace.frozen is not None
+    is_tracked = keyspace.has_observers or keyspace.views
     mset = [b"MSET"]
     for argv in calls:
         if len(argv) != 2 or argv[0] != name:

@@ -101,7 +101,8 @@ class Database:
 
     def idle_s(self, key: bytes) -> int:
         """Returns the seconds since any key in this key's hash slot was used: a lower bound on its idle time."""
-        return (self.keyspace.now_ms - self.used_ms[slot_of(key)]) // 1000
+        idle_ms = self.keyspace.now_ms - self.used_ms[slot_of(key)]
+        return max(idle_ms, 0) // 1000  # Restoring a snapshot can move the clock back.
 
     def set_idle_time(self, key: bytes, seconds: int) -> None:
         self.used_ms[slot_of(key)] = max(self.keyspace.now_ms - 1000 * seconds, 0)
@@ -173,14 +174,14 @@ class Database:
 
     def try_prepare_silent_write(self, key: bytes) -> bool:
         """Returns whether a write to `key` may skip `notify_key_changed`. If so, first saves the old value for any
-        snapshot in progress.
+        snapshot or savepoint.
         """
         keyspace = self.keyspace
         db_key = (self.number, key)
         if keyspace.listener is not None or db_key in keyspace.watchers or db_key in keyspace.blocked_keys:
             return False
-        if keyspace.frozen is not None:
-            keyspace.frozen.save_before_write([key])
+        if keyspace.views:
+            keyspace.save_before_write([key])
         return True
 
     def get_for_fast_path_write(self, key: bytes, kind: type[ValueT], *, creates: bool = True) -> ValueT | None:
@@ -302,9 +303,11 @@ class Watcher(Protocol):
 
 
 class CopyOnWriteView(Protocol):
-    """A point-in-time view of a database, which saves the old value of each key before a write changes it."""
+    """A point-in-time view of all databases, which saves the old value of each key before a write changes it."""
 
     def save_before_write(self, keys: list[bytes]) -> None: ...
+
+    def save_before_replace(self, database: Database) -> None: ...
 
 
 class MemoryAccounting(Protocol):
@@ -371,8 +374,8 @@ class Keyspace:
         """Memory accounting; None if there is no memory limit."""
         self.on_access: Callable[[bytes], None] | None = None
         """A callback that receives each accessed key, or None if accesses are not recorded."""
-        self.frozen: CopyOnWriteView | None = None
-        """The newest open snapshot, which must save a key's value before a write; None if there is none."""
+        self.views: list[CopyOnWriteView] = []
+        """The open snapshots and the savepoints, which must save a key's value before a write."""
         self.served_shards: bytes | None = None
         """Flags for the shards that this node may write: one per shard of database 0, then one for all other databases.
         None means all shards. Unflagged shards change only through replication.
@@ -394,6 +397,11 @@ class Keyspace:
             self.on_first_deadline()
         if self.memory is not None:
             self.memory.recompute_memory_usage()
+
+    def save_before_write(self, keys: list[bytes]) -> None:
+        """Lets each view save the values that `keys` have in all databases."""
+        for view in self.views:
+            view.save_before_write(keys)
 
     def update_time(self) -> None:
         self.now_ms = int(self._clock.wall_s() * 1000)
@@ -435,8 +443,11 @@ class Keyspace:
         return calls
 
     def notify_before_replace(self, *databases: Database) -> None:
-        """Invalidates WATCH on keys that exist in `databases` and wakes blocked clients, before a flush or swap."""
+        """Notifies the views, the watchers of existing keys and the blocked clients, before a flush or swap."""
         self.changes += 1
+        for view in self.views:
+            for database in databases:
+                view.save_before_replace(database)
         numbers = {database.number for database in databases}
         watched = [(number, key) for number, key in self.watchers if number in numbers]
         for number, key in watched:
@@ -455,8 +466,7 @@ class Keyspace:
 
     def expire_fields(self, database: Database, key: bytes, value: ExpiringHash, fields: list[bytes]) -> Hash | None:
         """Removes expired fields. Returns the remaining hash, or None if no field remains."""
-        if self.frozen is not None:
-            self.frozen.save_before_write([key])
+        self.save_before_write([key])
         memory = None if self.memory is None or self.memory.is_measuring else self.memory
         size_before = 0 if memory is None else memory.size_of_keys([key])
         for field in fields:
@@ -494,8 +504,7 @@ class Keyspace:
         self._remove_and_notify(database, key, "e", "evicted")
 
     def _remove_and_notify(self, database: Database, key: bytes, kind: str, event: str) -> None:
-        if self.frozen is not None:
-            self.frozen.save_before_write([key])
+        self.save_before_write([key])
         size_before = self.memory.size_of_keys([key]) if self.memory is not None else 0
         database.remove(key)
         if self.memory is not None and not self.memory.is_measuring:
@@ -513,7 +522,7 @@ class Keyspace:
 
     def expire_due(self, limit: int) -> bool:
         """Deletes up to `limit` expired keys per database. Returns whether more may be due."""
-        if self.frozen is not None or self.now_ms < self.expiry_held_until_ms:
+        if self.now_ms < self.expiry_held_until_ms:
             return False
         has_more = False
         served = self.served_shards
@@ -523,7 +532,7 @@ class Keyspace:
                 continue
             shards = None if database.number else served  # Only database 0 is divided into shards.
             if database.deadlines:
-                due = database.deadlines.pop_expired(self.now_ms, limit, shards)
+                due = database.deadlines.pop_expired(self.now_ms, limit, shards, self.save_before_write)
                 for key in due:
                     self.expire(database, key)
                 has_more |= len(due) == limit

@@ -113,7 +113,13 @@ class ExpiryIndex:
             return None
         return next(key for key, position in bucket.positions.items() if bucket.times[position] == bucket.first_ms)
 
-    def pop_expired(self, now_ms: int, limit: int, shards: bytes | None = None) -> list[bytes]:
+    def pop_expired(
+        self,
+        now_ms: int,
+        limit: int,
+        shards: bytes | None = None,
+        before_removal: Callable[[list[bytes]], None] = lambda _: None,
+    ) -> list[bytes]:
         """Removes and returns up to `limit` expired keys. With `shards`, skips the shards that other nodes serve."""
         due: list[bytes] = []
         while self._count and len(due) < limit:
@@ -128,6 +134,7 @@ class ExpiryIndex:
             times = bucket.times
             expired = [key for key, position in bucket.positions.items() if times[position] <= now_ms]
             expired = expired[: limit - len(due)]
+            before_removal(expired)
             for key in expired:
                 self.remove(key)
             due += expired

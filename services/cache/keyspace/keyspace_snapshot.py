@@ -6,7 +6,7 @@ Its memory is therefore proportional to the keys that change meanwhile, and stri
 
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
-from typing import TypeAlias, cast
+from typing import TypeAlias
 
 import msgspec
 
@@ -59,14 +59,10 @@ class KeyspaceSnapshot:
         self._databases = [_FrozenDatabase(database) for database in keyspace.databases if len(database)]
         self._saved: deque[Item] = deque()
         """The old values of keys that changed before the snapshot's iterator reached them."""
-        self._older = cast("KeyspaceSnapshot | None", keyspace.frozen)
-        """The next older open snapshot in the linked list that starts at `keyspace.frozen`, or None."""
-        keyspace.frozen = self
+        keyspace.views.append(self)
 
     def save_before_write(self, keys: list[bytes]) -> None:
         """Saves the values of `keys` that the snapshot has not read yet, in all databases. Call it before a write."""
-        if self._older is not None:
-            self._older.save_before_write(keys)
         for key in keys:
             slot = slot_of(key)
             for database in self._databases:
@@ -79,6 +75,9 @@ class KeyspaceSnapshot:
                     value = database.slots[slot].get(key)
                 if value is not None:
                     self._saved.append((database.number, key, database.deadlines.get(key), copy_of(value)))
+
+    def save_before_replace(self, database: Database) -> None:
+        """Does nothing, because the snapshot keeps the buckets that a flush or swap detaches."""
 
     def items(self) -> Iterator[Item]:
         """Yields each key once, in no particular order. A value is valid only until the next command runs."""
@@ -113,13 +112,8 @@ class KeyspaceSnapshot:
             yield _encode(entries)
 
     def close(self) -> None:
-        if self._keyspace.frozen is self:
-            self._keyspace.frozen = self._older
-        view = cast("KeyspaceSnapshot | None", self._keyspace.frozen)
-        while view is not None:
-            if view._older is self:
-                view._older = self._older
-            view = view._older
+        if self in self._keyspace.views:
+            self._keyspace.views.remove(self)
 
 
 async def load_databases(keyspace: Keyspace, chunks: AsyncIterator[bytes]) -> list[Database]:

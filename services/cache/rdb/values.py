@@ -86,6 +86,11 @@ def encode_dump(value: object) -> bytes:
     return _with_footer(encode_value_parts(value), version)
 
 
+def wrap_as_dump(encoded: bytes) -> bytes:
+    """Returns the output of `encode_value` as a payload for this cache's RESTORE."""
+    return _with_footer([encoded], VERSION_7_4)
+
+
 def encode_function_dump(codes: Iterable[bytes]) -> bytes:
     """Returns the FUNCTION DUMP payload of function libraries."""
     return _with_footer([bytes([OPCODE_FUNCTION]) + encode_string(code) for code in codes], VERSION_5_0)

@@ -61,8 +61,8 @@ def _store_strings(database: Database, argv: Argv) -> None:
     keys = argv[1::2]
     has_deadlines = deadlines.buckets
     added = 0
-    if database.keyspace.frozen is not None:
-        database.keyspace.frozen.save_before_write(list(keys))
+    if database.keyspace.views:
+        database.keyspace.save_before_write(list(keys))
     for key, value in zip(keys, argv[2::2], strict=True):
         slot_number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
         slot = slots[slot_number]

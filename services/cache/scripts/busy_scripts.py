@@ -134,10 +134,10 @@ class BusyScript:
             )
         self._script.invocation.abort_reason = f"ERR Script killed by user with {kind} KILL.".encode()
 
-    def abort(self) -> None:
-        """Aborts the command immediately, because this node stops serving its keys."""
+    def abort(self, reason: bytes = b"this node no longer serves these keys") -> None:
+        """Aborts the command immediately."""
         while self._session.node.busy_script is self and getcurrent() is not self._worker:
-            self._script.invocation.abort_reason = b"ERR Script ended: this node no longer serves these keys"
+            self._script.invocation.abort_reason = b"ERR Script ended: " + reason
             self._resume()
 
     def _resume(self) -> None:

@@ -50,6 +50,7 @@ class UndoLog:
             return
         memory = keyspace.memory
         keys = [key for _, key in self._before]
+        keyspace.save_before_write(keys)
         size_before = memory.size_of_keys(keys) if memory is not None else 0
         for (number, key), (value, deadline_ms) in self._before.items():
             database = keyspace.databases[number]

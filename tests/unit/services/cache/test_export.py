@@ -64,7 +64,7 @@ async def test_export_is_point_in_time_during_writes_and_snapshot(client, monkey
     exported = keys_in(b"".join(parts) + last)
     assert len(parts) > 20
     assert {(number, key): each for number, keys in exported.items() for key, each in keys.items()} == expected
-    assert client.node.keyspace.frozen is None
+    assert not client.node.keyspace.views
 
 
 @pytest.mark.parametrize("cause", ["disconnected", "stalled"])
@@ -86,7 +86,7 @@ async def test_an_aborted_export_releases_the_keys(client, monkeypatch, cause):
         reply.cancel()
     else:
         await closed.wait()
-    await until(lambda: client.node.keyspace.frozen is None)
+    await until(lambda: not client.node.keyspace.views)
 
 
 def test_a_replica_is_rejected(client):
