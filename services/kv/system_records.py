@@ -27,8 +27,8 @@ def is_own_record(key: bytes, own_nodes: Collection[str]) -> bool:
     path = key.removeprefix(REGISTRY).decode(errors="replace")
     _, _, node_and_id = path.partition("/")
     node, _, record_id = node_and_id.partition("/")
-    # These are the IDs of a node, of its instance, and of that instance's check and heartbeat.
-    return node in own_nodes and record_id in ("", node, f"service:{node}")
+    # A node registers an instance with a TTL check. The registry adds a membership check, and its instance `consul`.
+    return node in own_nodes and record_id in ("", node, f"service:{node}", "serfhealth", "consul")
 
 
 def is_application_heartbeat(lease: Lease, own_nodes: Collection[str]) -> bool:

@@ -262,7 +262,7 @@ def test_several_members_cannot_roll_back() -> None:
 
 def test_own_records_are_those_of_a_nodes_own_registration() -> None:
     is_own = partial(is_own_record, own_nodes={"kv-1"})
-    for path in (b"nodes/kv-1", b"instances/kv-1/kv-1", b"checks/kv-1/service:kv-1", b"beats/kv-1/service:kv-1"):
+    for path in (b"nodes/kv-1", b"instances/kv-1/kv-1", b"checks/kv-1/serfhealth", b"beats/kv-1/service:kv-1"):
         assert is_own(b"/orrery/registry/v1/" + path)
     for path in (b"nodes/web-1", b"instances/kv-1/web", b"checks/kv-1/_node_maintenance", b"beats/web-1/service:web-1"):
         assert not is_own(b"/orrery/registry/v1/" + path)
