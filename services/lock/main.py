@@ -59,7 +59,7 @@ class LockService(Service[LockConfig]):
             config.discovery, KV_SERVICE, lock.kv, net=net, random=random, clock=clock, registries=registries
         )
         self._kv = kv = KvClient(members, net=net, random=random, clock=clock, within_s=lock.kv_timeout_ms / 1000)
-        counters = LockCounters()
+        self._counters = counters = LockCounters()
         self._views = views = LockQueueCaches(kv, counters)
         store = EntryStore(kv)
         self._remover = OrphanedHoldRemover(store)
@@ -103,7 +103,8 @@ class LockService(Service[LockConfig]):
         return ConditionDetector(lambda: not self._kv.is_reachable, "this node cannot reach kv", KV_UNREACHABLE_S)
 
     def count_changes(self) -> int:
-        return super().count_changes() + self.process.request_metrics.count_own()  # Sessions and queues are cached.
+        # Sessions cache their locks and the queues. Everything else is read from kv for each request.
+        return super().count_changes() + self._counters.changes
 
     async def drain(self) -> None:
         self._elections.stop()

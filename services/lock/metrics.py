@@ -25,3 +25,5 @@ class LockCounters:
     waits: Distribution = histogram(
         "Time in seconds from an acquire request to its grant.", WAIT_BUCKETS_S, name="wait_seconds"
     )
+    changes: int = 0
+    """The number of requests in sessions, other than keep-alives, that have begun. It is not exported."""

@@ -295,6 +295,8 @@ class Session:
 
     async def _handle_request(self, request_id: int, action: str, request: pb.SessionRequest) -> None:
         response = pb.SessionResponse(id=request_id)
+        if action != "keep_alive":
+            self._context.counters.changes += 1
         try:
             if action in ("acquire", "proclaim"):
                 self._authorize(getattr(request, action).name)

@@ -162,6 +162,9 @@ class LockQueueCache:
 
     def on_gap(self) -> None:
         self._watch = None
+        # If kv has returned to a savepoint, it will use the known revisions again for other entries.
+        self._revision = 0
+        self._head = None
         self._restart_watch()
 
     # ---- internals

@@ -185,6 +185,23 @@ async def test_watch_gap_reloads_queue() -> None:
     assert kv.watches[-1].revision == 21
 
 
+async def test_unused_view_forgets_its_revision_when_kv_goes_back() -> None:
+    kv = FakeKv()
+    kv.pairs = [pair(9)]
+    view, _ = make_view(kv)
+    earlier = FakeListener(9)
+    view.add_listener(earlier, is_granted=True)
+    await run_pending_tasks()
+    view.remove_listener(earlier)
+    view.on_gap()
+    kv.pairs = [pair(3)]
+    kv.revision = 3
+    later = FakeListener(3)
+    view.add_listener(later, is_granted=False)
+    await run_pending_tasks()
+    assert later.events == ["granted 3"]
+
+
 async def test_failed_range_is_retried() -> None:
     kv = FakeKv()
     kv.failing = 2
