@@ -15,6 +15,7 @@ from services.postgres.config import PostgresConfig
 from services.postgres.proxy.ports import build_ports
 from services.postgres.replication.patroni import PatroniServer
 from services.postgres.routing import Routing
+from services.postgres.savepoints.server import NoSavepoints, ServerSavepoints
 from services.postgres.server.base_backup import BaseBackupService
 from services.postgres.server.instance import Instance
 from services.postgres.server.standalone import StandaloneServer
@@ -32,8 +33,10 @@ class PostgresService(Service[PostgresConfig]):
         self.instance = Instance(config.postgres, config.data_dir, config.tls)
         self.server: StandaloneServer | PatroniServer = StandaloneServer(config.node, self.instance, self.routing)
         """Runs the instance's server, and keeps `routing` up to date."""
+        self.savepoints = ServerSavepoints(self.instance)
         if len(config.postgres.members) > 1:
             self.server = PatroniServer(process, config, self.instance, self.routing)
+            self.savepoints = NoSavepoints()
         self._observer: asyncio.Task[None] | None = None
         self._api = PostgresApi(config, self.routing, self.instance)
         port = process.grpc_port(config.postgres.api_listen, [postgres_pb2.DESCRIPTOR])

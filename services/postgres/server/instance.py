@@ -192,9 +192,9 @@ class Instance(ExternalServer):
     async def connect(self) -> "AsyncIterator[asyncpg.Connection[asyncpg.Record]]":
         """Yields a superuser's connection. Keep it briefly: it blocks dropping or copying its database."""
         try:
-            connection = await self._connect(self.database)
+            connection = await self.open_connection(self.database)
         except (asyncpg.InvalidCatalogNameError, asyncpg.ObjectNotInPrerequisiteStateError):
-            connection = await self._connect("template1")
+            connection = await self.open_connection("template1")
         try:
             yield connection
             await connection.close(timeout=QUERY_S_MAX)
@@ -230,7 +230,10 @@ class Instance(ExternalServer):
         file = await self.write_file("superuser.pgpass", "".join(entries), self.socket_dir)
         self.environment |= {"PGHOST": self.socket_dir, "PGPORT": str(self.port), "PGUSER": user, "PGPASSFILE": file}
 
-    async def _connect(self, database: str) -> "asyncpg.Connection[asyncpg.Record]":
+    async def open_connection(
+        self, database: str, query_s_max: float | None = QUERY_S_MAX
+    ) -> "asyncpg.Connection[asyncpg.Record]":
+        """Returns a superuser's connection, which the caller must close."""
         user, password = self.login
         # asyncpg takes each omitted argument from a PG* variable.
         return await asyncpg.connect(
@@ -244,7 +247,7 @@ class Instance(ExternalServer):
             target_session_attrs=SessionAttribute.any,
             gsslib="gssapi",
             timeout=QUERY_S_MAX,
-            command_timeout=QUERY_S_MAX,
+            command_timeout=query_s_max,
             server_settings={"application_name": "orrery", **session_settings(self.installation.major)},
         )
 
