@@ -24,6 +24,7 @@ COMMANDS = {
     "requests": ("orrery.requests.command", "print the requests that clients send, and why they fail"),
     "fault": ("orrery.faults.command", "make single requests fail: add, list and remove fault rules"),
     "clock": ("orrery.clock.command", "move a one-process cluster's time forward, so that keys and leases expire"),
+    "snapshot": ("orrery.snapshots.command", "save the cluster's data under a name, and return to it"),
     "backup": ("orrery.backup.command", "back up a running cluster; list and verify backups"),
     "recover": ("orrery.maintenance.recover", "rebuild a service from one member after most of its disks are lost"),
     "restore": ("orrery.backup.restore_command", "create a new cluster from a backup"),
@@ -40,7 +41,19 @@ COMMANDS = {
     "completion": ("orrery.cli.completion", "print the completion script for bash, zsh or fish"),
 }
 """Commands whose own module declares their arguments and runs them, with their summaries."""
-OPERATOR_COMMANDS = ("users", "requests", "fault", "clock", "backup", "restore", "recover", "chaos", "add", "remove")
+OPERATOR_COMMANDS = (
+    "users",
+    "requests",
+    "fault",
+    "clock",
+    "snapshot",
+    "backup",
+    "restore",
+    "recover",
+    "chaos",
+    "add",
+    "remove",
+)
 """The commands that read or change a cluster's data with its key, regardless of ORRERY_TOKEN."""
 READING_COMMANDS = ("env", "status", "logs")
 """The cluster commands that root runs as itself. It runs the others as the user who owns the cluster."""
@@ -60,6 +73,7 @@ GROUPS = {
         "logs",
         "requests",
         "clock",
+        "snapshot",
         "down",
         "reset",
     ),

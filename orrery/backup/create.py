@@ -58,10 +58,12 @@ async def create_backup(
     *,
     verifies: bool = True,
     secrets_dir: Path | None = None,
+    is_monitored: bool = True,
 ) -> BackupResult:
     """Backs up the wanted services, or all, and applies retention. Raises OperatorError, OSError.
 
-    Fails without committing anything unless it can read all data of every service.
+    Fails without committing anything unless it can read all data of every service. The services' metrics show the
+    time of a backup that `is_monitored`, and an alert then expects further ones.
     """
     available = cluster.record.services
     if wanted and cluster.record.has_users and USER_STORE in available:
@@ -103,9 +105,10 @@ async def create_backup(
         # It is read last, so that no data has a later time.
         clock_offset_s = read_clock_offset_s(cluster)
         manifest = await transaction.commit(secrets, keep, clock_offset_s)
-        for service, service_record in manifest.services.items():
-            earliest_ms = min(group.taken_ms[0] for group in service_record.groups.values())
-            await report_backup_time(sources[service], earliest_ms)
+        if is_monitored:
+            for service, service_record in manifest.services.items():
+                earliest_ms = min(group.taken_ms[0] for group in service_record.groups.values())
+                await report_backup_time(sources[service], earliest_ms)
         return BackupResult(manifest, writer.new_bytes, writer.repaired)
 
 

@@ -1,6 +1,6 @@
 """Restores a backup as a new local cluster."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any
@@ -64,17 +64,27 @@ async def restore(
         )
         unfinished.save(state)
         restore_secrets(manifest, state.services, unfinished.secrets)
-        disk = RealDisk(str(scratch))
-        with closing(repository.open_reader(manifest, scratch)) as backup:
-            for service, record in manifest.services.items():
-                if service in state.services:
-                    nodes = [name for name, node in state.nodes.items() if node.service == service]
-                    members = _members_to_restore(unfinished, state, nodes)
-                    async with repository.detect_concurrent_removal(manifest.name):
-                        await service_backup(service, is_exact=exact).restore(backup, record.groups, members, disk)
-                    await restore_clock_offset(manifest, service, members)
-        show_status("")
+        await restore_nodes(repository, manifest, state, unfinished.root / "data", scratch, exact=exact)
     return manifest
+
+
+async def restore_nodes(
+    repository: Repository, manifest: Manifest, state: ClusterState, parent: Path, scratch: Path, *, exact: bool
+) -> None:
+    """Writes a data directory into `parent` for each node whose service is in the backup.
+
+    Raises DamagedBackup, ReplicaCorrupted, OperatorError, OSError.
+    """
+    disk = RealDisk(str(scratch))
+    with closing(repository.open_reader(manifest, scratch)) as backup:
+        for service, record in manifest.services.items():
+            if service in state.services:
+                nodes = [name for name, node in state.nodes.items() if node.service == service]
+                members = _members_to_restore(parent, state, nodes)
+                async with repository.detect_concurrent_removal(manifest.name):
+                    await service_backup(service, is_exact=exact).restore(backup, record.groups, members, disk)
+                await restore_clock_offset(manifest, service, members)
+    show_status("")
 
 
 async def restore_foreign_snapshot(
@@ -87,7 +97,7 @@ async def restore_foreign_snapshot(
                 continue
             state = Supervisor(directory).prepare_state([service], HOST, port_base, None)
             unfinished.save(state)
-            members = _members_to_restore(unfinished, state, list(state.nodes))
+            members = _members_to_restore(unfinished.root / "data", state, list(state.nodes))
             backup = service_backup(service, is_exact=exact)
             if seeds := backup.read_foreign_snapshot(path, members):
                 if backup.has_foreign_users:
@@ -124,23 +134,27 @@ def _restored_settings(manifest: Manifest, service: str) -> dict[str, Any]:
         settings.pop(key, None)
     if hold_setting := SERVICES[service].hold_setting:
         settings[hold_setting] = True
-    if service in manifest.services:
-        default_config = config_class(SERVICES[service])()  # type: ignore[call-arg]  # every service has defaults
-        defaults = {key: value for key, _, value in iter_values(default_config)}
-        required = service_backup(service).required_settings(manifest.services[service].groups)
-        for key, value in required.items():
-            if value != settings.get(key, defaults[key]):
-                settings[key] = value
-    return settings
+    return settings | missing_settings(manifest, service, settings)
 
 
-def _members_to_restore(directory: ClusterDirectory, state: ClusterState, nodes: Sequence[str]) -> list[RestoredMember]:
+def missing_settings(manifest: Manifest, service: str, settings: Mapping[str, object]) -> dict[str, int]:
+    """Returns the settings that a service's data in the backup requires, and that differ from the given ones."""
+    if service not in manifest.services:
+        return {}
+    default_config = config_class(SERVICES[service])()  # type: ignore[call-arg]  # every service has defaults
+    defaults = {key: value for key, _, value in iter_values(default_config)}
+    required = service_backup(service).required_settings(manifest.services[service].groups)
+    return {key: value for key, value in required.items() if value != settings.get(key, defaults[key])}
+
+
+def _members_to_restore(parent: Path, state: ClusterState, nodes: Sequence[str]) -> list[RestoredMember]:
     token = state.cluster_token
-    paths = {node: str(directory.data_path(node)) for node in nodes}
+    paths = {node: str(parent / node) for node in nodes}
+    added_ids = {node: int(text, 16) for node, text in state.member_ids.items()}
     return [
         RestoredMember(
             node,
-            member_id(token, node),
+            added_ids.get(node) or member_id(token, node),
             cluster_id(token),
             real_runtime(path),
             data_dir=path,

@@ -69,13 +69,18 @@ def staged_directory(root: Path, last: str) -> Iterator[tuple[Path, Path]]:
                 with suppress(OSError):
                     root.rmdir()
             raise
-        for parent, _, files in os.walk(data, followlinks=True):
-            for name in (*files, "."):
-                _sync_path(Path(parent, name))
+        sync_tree(data)
         changed_parents = [directory.absolute().parent for directory in created]
         for directory in (root, *changed_parents):
             _sync_path(directory)
         _move_staged_entries(root, drives, last)
+
+
+def sync_tree(root: Path) -> None:
+    """Makes a directory and everything in it durable. Raises OSError."""
+    for parent, _, files in os.walk(root, followlinks=True):
+        for name in (*files, "."):
+            _sync_path(Path(parent, name))
 
 
 def _move_staged_entries(root: Path, drives: list[Path], last: str) -> None:

@@ -33,6 +33,8 @@ def down(directory: ClusterDirectory) -> int:
 
 def reset(directory: ClusterDirectory, yes: bool) -> int:
     """Stops all processes and deletes the cluster's data."""
+    from orrery.snapshots.store import snapshot_names
+
     supervisor = Supervisor(directory)
     state = directory.load()
     if state is None:
@@ -46,6 +48,8 @@ def reset(directory: ClusterDirectory, yes: bool) -> int:
         _stop_all(supervisor, state)
         kept = remove_owned_files(directory.root, [*state.nodes, *state.left])
     print(f"Wiped {directory.root}.")
+    if snapshots := snapshot_names(directory):
+        print(f"Kept the snapshots: {', '.join(snapshots)}")
     if kept:
         names = ", ".join(str(path.relative_to(directory.root)) for path in kept[:KEPT_NAMES_MAX])
         ellipsis = ", ..." if len(kept) > KEPT_NAMES_MAX else ""

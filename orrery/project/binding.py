@@ -71,9 +71,9 @@ def save_record(directory: ClusterDirectory, record: ProjectRecord) -> None:
         write_atomically(path, msgspec.json.encode(record))
 
 
-def record_new_cluster(directory: ClusterDirectory, project: Project | None) -> None:
-    """Records the project of a cluster that has no data yet, and that all its seed steps are left to run."""
-    has_steps = project is not None and bool(project.init or project.commands)
+def record_new_cluster(directory: ClusterDirectory, project: Project | None, *, is_seeded: bool = False) -> None:
+    """Records the project of a new cluster. Unless its data `is_seeded`, all its seed steps are left to run."""
+    has_steps = not is_seeded and project is not None and bool(project.init or project.commands)
     applied = load_record(directory).applied  # The state keeps its settings after a failed first start.
     if applied is None and project is not None:
         applied = Applied()

@@ -55,6 +55,15 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--test", metavar="NODE_ID", help="with --fault, run only this test of pytest or of a Node runner"
     )
+    command.add_argument(
+        "--from",
+        metavar="NAME|PATH",
+        dest="source",
+        help="start with the data of a snapshot or a backup, and skip the seed steps",
+    )
+    command.add_argument(
+        "--keep-on-failure", action="store_true", help="if the command fails, save a snapshot of the cluster's data"
+    )
     command.add_argument("--console", action="store_true", help="serve the web console while the command runs")
     command.add_argument(
         "--requests", metavar="FILE", help="save the command's requests, for `orrery requests --file FILE --summary`"
@@ -63,7 +72,13 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
 
 
 def run(
-    argv: list[str], faults: list[str], test: str | None, console: bool, requests: str | None, **options: Any
+    argv: list[str],
+    faults: list[str],
+    test: str | None,
+    console: bool,
+    requests: str | None,
+    keep_on_failure: bool,
+    **options: Any,
 ) -> int:
     """Starts the cluster, runs the command, deletes the cluster, and returns the command's exit code."""
     argv = argv[1:] if argv[:1] == ["--"] else argv
@@ -103,6 +118,11 @@ def run(
             saver.save(ClusterDirectory(controller.data_dir))
         if code:
             _print_failed_requests(controller)
+        if keep_on_failure and code not in (0, SIGNAL_BASE + signal.SIGINT):
+            from orrery.snapshots.failed_run import keep_failed_run
+
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)
+            keep_failed_run(ClusterDirectory(controller.data_dir), argv)
         return code
     finally:
         signal.pthread_sigmask(signal.SIG_BLOCK, FORWARDED)

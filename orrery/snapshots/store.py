@@ -42,6 +42,7 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 
 def is_valid_name(name: str) -> bool:
+    """Returns whether a snapshot may have this name."""
     return _NAME.fullmatch(name) is not None
 
 

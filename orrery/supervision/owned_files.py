@@ -12,7 +12,7 @@ from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES
 from plugin.errors import OperatorError
-from plugin.local.state import BACKUP_SCRATCH
+from plugin.local.state import BACKUP_SCRATCH, SNAPSHOTS
 from runtime.platform import NOT_OWNER, restrict_to_owner
 
 _IGNORE_FILE = ".gitignore"
@@ -54,6 +54,7 @@ def _patterns() -> dict[str, list[str]]:
             "orrery-project.json",
             "orrery-requests*",
             "orrery-sites",
+            "orrery-snapshots-lock",
             KAFKA_ADDRESS_FILE,
             CHECKPOINTS,
             "shared-ports",
@@ -109,7 +110,7 @@ def _has_only_owned(directory: Path, patterns: list[str]) -> bool:
 def _is_dedicated(root: Path) -> bool:
     """Returns whether the directory holds only the cluster's files."""
     patterns = _existing_patterns(root, ())
-    if not _has_only_owned(root, [*patterns, *_ROOT_FILES, _HISTORIES]):
+    if not _has_only_owned(root, [*patterns, *_ROOT_FILES, _HISTORIES, SNAPSHOTS]):
         return False
     for name, entry_patterns in patterns.items():
         if not _has_only_owned(root / name, [*entry_patterns, "console-login.toml"]):

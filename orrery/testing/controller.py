@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from cluster.deployment.catalog import ALIASES, SERVICES, default_services, service_name
 from cluster.deployment.topology import Node
@@ -58,6 +59,9 @@ from runtime.platform import disable_fsync
 from runtime.real import command_processes
 from runtime.terminal import print_error
 
+if TYPE_CHECKING:
+    from orrery.snapshots.source import Source
+
 PARENT_POLL_S = 0.2
 """Seconds between an idle controller's checks that its parent is alive; forks can keep stdin open."""
 
@@ -77,6 +81,7 @@ class Controller:
         self._parent = os.getppid()
         self._is_terminated = False
         self._project: Project | None = None
+        self._source: Source | None = None
         self._sessions = [os.getsid(0)]
         """The sessions in which seed steps and the parent's command run."""
         self._commands: list[tuple[int, str]] = []
@@ -129,6 +134,7 @@ class Controller:
         http: bool = False,
         has_public_ports: bool = False,
         claims_ports: bool = False,
+        source: str | None = None,
     ) -> str:
         """Creates the test cluster's data directory, reserves its ports, and returns the directory's path.
 
@@ -136,12 +142,18 @@ class Controller:
         With `has_command`, the parent runs commands against the cluster, and fault rules may kill their processes.
         With `has_public_ports`, the standard ports listen on all interfaces of this container.
         With `claims_ports`, the parent answers a PortTakenError by starting again in a private network.
+        `source` names a snapshot or a backup, whose data replaces the seed steps.
         """
         host = host or layout.HOST
         require_safe_host(host, insecure=insecure, secure=bool(secure))
         if http:
             http_option.require_plain_loopback(host, secure=bool(secure))
         self._project = None if project_dir is None else find_project(Path(project_dir))
+        if source is not None:
+            from orrery.snapshots.source import Source
+
+            self._source = Source(source)
+            users = users or self._source.has_users
         options = combine_options(
             self._project,
             services,
@@ -151,6 +163,8 @@ class Controller:
             settings or (),
             authenticates=users or bool(secure),
         )
+        if self._source is not None:
+            options = self._source.complete(options, adds_services=services is None)
         profile = "small" if options.profile is None else options.profile
         timeout_s = READY_S_MAX if timeout_s is None else timeout_s
         if profile not in layout.PROFILES:
@@ -241,9 +255,11 @@ class Controller:
         """Starts the cluster and applies `[create]`. Returns the variables for clients, each node's endpoints, and the
         inherited variables to remove before the others are set.
         """
+        if self._source is not None:
+            self._source.fill(self._directory, self._initial)
         self._start_all(self._initial)
         if self._project is not None:
-            record_new_cluster(self._directory, self._project)
+            record_new_cluster(self._directory, self._project, is_seeded=self._source is not None)
             create_resources(self._directory, self._initial, self._project, self.exit_if_orphaned)
             run_seed_steps(self._directory, self._initial, self._project, self.exit_if_orphaned)
         self.save_starting_state()

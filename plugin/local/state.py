@@ -27,6 +27,8 @@ FORMAT_WITH_USERS = 2
 
 BACKUP_SCRATCH = "orrery-backup-scratch"
 """The directory in `data` for a backup's temporary files. Leftovers in it are deleted, so its name is distinctive."""
+SNAPSHOTS = "snapshots"
+"""The directory of the cluster's snapshots, which `orrery reset` keeps."""
 
 
 Desired = Literal["running", "stopped", "killed"]
@@ -138,8 +140,9 @@ class ClusterDirectory:
         """The file to which the nodes append their requests. Only a cluster of `orrery run --requests` has it."""
         self.sites_dir = self.root / "config" / "orrery-sites"
         """The directory with a link to each directory that `orrery gateway apps add --static` has published."""
-        self.snapshots = self.root / "snapshots"
-        own_entries = ("state.json", "lock", "temporary", "secrets", "config", "data", "logs", "chaos", "snapshots")
+        self.snapshots = self.root / SNAPSHOTS
+        self.snapshots_lock_file = self.root / "config" / "orrery-snapshots-lock"
+        own_entries = ("state.json", "lock", "temporary", "secrets", "config", "data", "logs", "chaos", SNAPSHOTS)
         self.private_paths = [self.root / name for name in own_entries]
         """The paths that the gateway must never serve. With `--data-dir .`, the root also has the user's files."""
         self.console_history = self.root / "logs" / "console.history"
