@@ -161,8 +161,6 @@ class TargetSender:
         """
         fields = [(ID_HEADER, message_id), *headers]
         deduplication_id = deduplication_id or message_id
-        if self._presence is not None and self._presence.before_discovery is not None:
-            await self._presence.before_discovery()
 
         async def request(timeout: asyncio.Timeout) -> None:
             if isinstance(target, HttpTarget):
