@@ -7,6 +7,9 @@ roll back is restarted from the files of a checkpoint. Decision: docs/decisions/
 from collections.abc import Callable
 from typing import Protocol
 
+UNKNOWN_COUNT = -1
+"""The result of `Service.count_changes` while the service cannot tell."""
+
 
 class Savepoints(Protocol):
     """The savepoints of one service. The methods are never called concurrently, but clients may be active."""
@@ -35,7 +38,8 @@ class UnchangedSavepoints:
         self._counts[name] = self._count_changes()
 
     async def roll_back(self, name: str) -> bool:
-        return self._counts.get(name) == self._count_changes()
+        count = self._count_changes()
+        return count != UNKNOWN_COUNT and count == self._counts.get(name)
 
     async def release(self, name: str) -> None:
         self._counts.pop(name, None)

@@ -145,7 +145,7 @@ class LiveCluster:
         """Returns the suspended services. Until one has stopped, it can change the others, so this repeats."""
         suspended: list[str] = []
         while True:
-            stale = []
+            stale: list[str] = []
             for service, checkpoint_id in sources.items():
                 if service in suspended:
                     continue

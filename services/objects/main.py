@@ -23,6 +23,7 @@ from cluster.replica.remote import serve_state
 from cluster.service import Process
 from cluster.service.members import Member
 from cluster.service.placed import PlacedService
+from cluster.service.savepoints import UNKNOWN_COUNT
 from cluster.telemetry import Check
 from net.rpc.bulk import BulkServer
 from net.rpc.response_budget import ResponseBudget
@@ -337,6 +338,12 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         detail = "" if takes_data else f"waiting for drives ({self.drives.usable_count} usable)"
         checks.append(Check("takes data", takes_data, detail))
         return checks
+
+    def count_changes(self) -> int:
+        """Does not count the progress of repair scans, because one begins after every start."""
+        if any(scanner.is_saving for scanner in self._scanners):
+            return UNKNOWN_COUNT
+        return super().count_changes() - sum(scanner.save_count for scanner in self._scanners)
 
     def notices(self) -> list[str]:
         unused = [

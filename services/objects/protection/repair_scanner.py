@@ -100,6 +100,9 @@ class RepairScanner:
         self._awaiting_drives: set[bytes] = set()
         """The IDs of the blobs reported as damaged whose only missing fragments are on unreachable drives."""
         self.orphans = 0
+        self.is_saving = False
+        self.save_count = 0
+        """The number of log entries that have only recorded the progress."""
         self._saved_s = _SAVE_NOW
         self._is_fully_rebalanced = False
         """Whether the current scan has been able to rebalance all blobs so far."""
@@ -339,7 +342,12 @@ class RepairScanner:
         )
         (stored,) = await self._metadata.query(GetScanProgress(number=self._number), fresh=False)
         if scan != stored:
-            await self._metadata.propose(SetScanProgress(number=self._number, walk=scan))
+            self.is_saving = True
+            try:
+                await self._metadata.propose(SetScanProgress(number=self._number, walk=scan))
+            finally:
+                self.is_saving = False
+            self.save_count += 1
 
     def _repaired_count(self) -> int:
         return sum(self._repairs.repaired[first] for first in self._first_bytes)
