@@ -1,6 +1,7 @@
 """Stores the files of a base backup, and restores them as the data directory from which the first member starts."""
 
 import asyncio
+import re
 import subprocess
 import tarfile
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -19,12 +20,14 @@ from plugin.backup.tar_stream import read_tar
 from plugin.errors import OperatorError
 from runtime import Disk
 from runtime.decode_errors import DECODE_ERRORS
+from services.postgres.server import unlogged
 from services.postgres.server.installation import Installation, find_installation
 
 FORMAT = 1
 CONTENTS = "postgres/contents.json"
 FILES = "postgres/data/"
 FAILOVER_S_MAX = 60.0
+_EXPORT_LABEL = re.compile(rf"^LABEL: ({unlogged.EXPORTS}/\w++)$", re.MULTILINE)
 
 
 class Contents(msgspec.Struct):
@@ -76,6 +79,8 @@ class PostgresBackup(ServiceBackup):
         for name in contents.files:
             await backup.copy_to_disk(FILES + name, first.runtime.disk, f"{INITIAL_DATA}/{name}")
         await asyncio.to_thread(_verify, installation, data)
+        if export := _EXPORT_LABEL.search((data / "backup_label").read_text(errors="replace")):
+            unlogged.mark_pending(data, export[1])
         # Patroni would resume with the old cluster's parameters.
         (data / "patroni.dynamic.json").unlink(missing_ok=True)
 

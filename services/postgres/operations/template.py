@@ -1,51 +1,68 @@
-"""Saves the seeded data of a test cluster. See `orrery.testing.template`."""
+"""Copies the files of a running server for a checkpoint. See `orrery.snapshots.checkpoints`."""
 
-import shutil
-import struct
+import json
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 
-from cluster.external.directory import DATA
+from cluster.external.directory import DATA, read_server_file
+from plugin.errors import OperatorError
 from plugin.local.mirror import mirror
 from plugin.local.state import ClusterDirectory
 from services.postgres.operations.resources import Psql
+from services.postgres.server import unlogged
 
-ATTEMPTS_MAX = 5
-_POSITION = "SELECT pg_current_wal_insert_lsn();"
-_SEQUENCE_PAGE_END = struct.pack("I4x", 0x1717)
-"""PostgreSQL's SEQ_MAGIC, and its padding."""
+ATTEMPTS_MAX = 20
+"""The number of passes over the files. Each one copies only the files that have changed since the last."""
+_WAL = "pg_wal"
+_UNREPLAYABLE_POSITION = """SELECT pg_current_wal_insert_lsn()
+WHERE current_setting('full_page_writes') = 'off' OR current_setting('wal_level') = 'minimal';"""
+"""Returns the WAL position only if the WAL cannot repair the files that are copied during a write."""
 
 
 def save_template(directory: ClusterDirectory, variables: Mapping[str, str], copies: Mapping[str, Path]) -> None:
-    """Copies the primary's data to the first node's directory in `copies`, unless a copy would not restore it.
-
-    The server keeps running. A copy after a checkpoint is consistent if the WAL has not grown in the meantime.
-    """
+    """Copies the primary's data to the first node's directory in `copies`. Raises OperatorError."""
     psql = Psql(directory, variables)
-    copy = next(iter(copies.values()))
-    members = [directory.root / "data" / node / DATA for node in copies]
+    members = [directory.data_path(node) / DATA for node in copies]
     primaries = [data for data in members if data.exists() and not (data / "standby.signal").exists()]
-    if len(primaries) != 1 or _has_unlogged_rows(primaries[0]):
-        return
-    for _ in range(ATTEMPTS_MAX):
-        position = psql.run(f"CHECKPOINT; {_POSITION}")
-        with suppress(OSError):  # The server has removed a file, or a tablespace is outside the directory.
-            mirror(primaries[0], copy / DATA)
-            if psql.run(_POSITION) == position:
-                return
-        shutil.rmtree(copy, ignore_errors=True)
+    if len(primaries) != 1:
+        raise OperatorError("cannot copy postgres during a change of its primary; see `orrery status`")
+    (data,) = primaries
+    if any(data.glob("pg_tblspc/*")):
+        raise OperatorError("cannot copy postgres: it has tablespaces; move their tables to pg_default, and drop them")
+    copy = next(iter(copies.values())) / DATA
+    export = unlogged.new_folder()
+    try:
+        if query := unlogged.databases_sql(data):
+            for database in json.loads(psql.run(query)):
+                psql.run(unlogged.export_sql(export), database)
+        _copy_files(psql, data, copy)
+    finally:
+        if (data / export).exists():
+            psql.run(unlogged.removal_sql(export))
+    unlogged.mark_pending(copy, export)
 
 
-def _has_unlogged_rows(data: Path) -> bool:
-    """Returns whether an unlogged relation may differ from its initialization fork, to which recovery resets it.
+def _copy_files(psql: Psql, data: Path, copy: Path) -> None:
+    """Makes a copy that crash recovery repairs, because it has all WAL from a checkpoint up to its newest page.
 
-    Every sequence counts, because its size is constant and a checkpoint does not write its value.
+    pg_basebackup would take longer, and a restore of its files could not skip the unchanged ones.
     """
-    for init_fork in data.glob("base/*/*_init"):
-        main_fork = init_fork.with_name(init_fork.name.removesuffix("_init"))
-        if init_fork.stat().st_size != main_fork.stat().st_size:
-            return True
-        if init_fork.read_bytes().endswith(_SEQUENCE_PAGE_END):
-            return True
-    return False
+    problem = ""
+    for _ in range(ATTEMPTS_MAX):
+        position = psql.run(f"CHECKPOINT; {_UNREPLAYABLE_POSITION}")
+        control = read_server_file(data / "global" / "pg_control")
+        try:
+            mirror(data, copy, excluded=[_WAL])
+            mirror(data / _WAL, copy / _WAL)
+        except FileNotFoundError as error:
+            problem = f"the server has removed {error.filename}"
+            continue
+        except OSError as error:
+            raise OperatorError(f"cannot copy postgres: {error}") from error
+        if read_server_file(data / "global" / "pg_control") != control:
+            problem = "another checkpoint has ended"
+        elif position and psql.run(_UNREPLAYABLE_POSITION) != position:
+            problem = "clients have written with full_page_writes=off or wal_level=minimal"
+        else:
+            return
+    raise OperatorError(f"cannot copy postgres, because meanwhile {problem}; pause its clients, and try again")

@@ -52,6 +52,7 @@ from services.postgres.routing import Routing
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 from services.postgres.server.parameters import format_parameters, server_parameters
 from services.postgres.server.system_settings import MEMBER_PARAMETERS, reset_member_parameters, start_with_fallback
+from services.postgres.server.unlogged import import_pending_rows
 from services.postgres.spec import PATRONI_PREFIX
 
 POLL_S = 1.0
@@ -526,6 +527,7 @@ class PatroniServer:
                         continue
                     await self.instance.update_superuser()
                     await self.instance.create_database()
+                    await import_pending_rows(self.instance)
                     self._has_applied_settings = True
                 except (FetchFailed, *CONNECTION_ERRORS) as error:
                     _log.warning("cannot apply the settings; retrying", extra={"reason": str(error)})

@@ -8,17 +8,17 @@ from typing import TypeAlias
 import asyncpg
 
 from services.postgres.server.instance import Instance
-from services.postgres.server.parameters import UNRECORDED_SESSION
+from services.postgres.server.parameters import EXACT_TEXT, UNRECORDED_SESSION
 
 Connection: TypeAlias = "asyncpg.Connection[asyncpg.Record]"
 IDLE_S_MAX = 1.0
 """Seconds after which unused connections close. To drop or copy a database, the server waits 5 seconds for them."""
 _SETTINGS = (
     *UNRECORDED_SESSION,
+    *EXACT_TEXT,
     *("log_min_messages=fatal", "jit=off", "max_parallel_workers_per_gather=0", "synchronize_seqscans=off"),
     *("lock_timeout=100", "deadlock_timeout=5"),  # The deadlock check cancels an autovacuum that holds the lock.
     *("session_replication_role=replica", "synchronous_commit=local"),
-    *("datestyle=iso", "intervalstyle=postgres", "extra_float_digits=3", "xmloption=content", "array_nulls=on"),
 )
 
 

@@ -4,7 +4,7 @@ import asyncio
 import secrets
 import subprocess
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import TypeAlias
 
 import asyncpg
@@ -16,6 +16,7 @@ from cluster.pipeline.root_token import RootTokenCheck
 from cluster.replica.snapshot_service import CHUNK_BYTES, BackupTimeRecorder
 from cluster.service import Process
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance
+from services.postgres.server.unlogged import exported_rows
 
 Context: TypeAlias = "grpc.aio.ServicerContext[object, object]"
 
@@ -40,9 +41,10 @@ class BaseBackupService(BackupTimeRecorder):
         """Yields a tar archive with its WAL. The status is UNAVAILABLE if a repetition can succeed on any member."""
         await self._root.check_call(context)
         try:
-            async with self._instance.connect() as connection:
+            async with self._instance.connect() as connection, AsyncExitStack() as stack:
                 await _prepare(connection, context)
-                program = await self._start_program()
+                export = await stack.enter_async_context(exported_rows(self._instance))
+                program = await self._start_program(label=export)
                 assert program.stdout is not None
                 assert program.stderr is not None
                 errors = asyncio.ensure_future(program.stderr.read())
@@ -65,12 +67,13 @@ class BaseBackupService(BackupTimeRecorder):
         except CONNECTION_ERRORS as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error) or "the server does not respond")
 
-    async def _start_program(self) -> asyncio.subprocess.Process:
+    async def _start_program(self, label: str) -> asyncio.subprocess.Process:
         instance = self._instance
         return await asyncio.create_subprocess_exec(
             instance.installation.program("pg_basebackup"),
             *(f"--host={instance.socket_dir}", f"--port={instance.port}", f"--username={instance.login[0]}"),
             *("--no-password", "--pgdata=-", "--format=tar", "--wal-method=fetch", "--checkpoint=fast"),
+            f"--label={label}",  # A restore finds the export of the unlogged rows through it.
             # HOME belongs to the server's user, but this program runs as the node's.
             env=instance.environment | {"HOME": "/nonexistent", "PGPASSWORD": instance.login[1]},
             stdin=subprocess.DEVNULL,

@@ -17,6 +17,8 @@ UNRECORDED_SESSION = (
     *("pg_stat_monitor.pgsm_track=none", "pgaudit.log=none"),
 )
 """The settings that keep a session's statements, which can contain passwords, out of the log and the statistics."""
+EXACT_TEXT = ("datestyle=iso", "intervalstyle=postgres", "extra_float_digits=3", "xmloption=content", "array_nulls=on")
+"""The settings with which COPY reads exactly the values that it has written."""
 INITDB_FILE = "initdb.conf"
 """A copy, in the data directory, of the parameters that initdb chose, such as those that depend on the locale."""
 

@@ -10,6 +10,7 @@ from services.postgres.routing import Roles, Routing
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 from services.postgres.server.parameters import HBA_RULES, format_parameters, server_parameters
 from services.postgres.server.system_settings import start_with_fallback
+from services.postgres.server.unlogged import import_pending_rows
 
 STOP_S_MAX = 4.0
 """Seconds for the exit of a server without unsaved data, after which the shutdown is immediate."""
@@ -52,6 +53,7 @@ class StandaloneServer:
         await self._start_postmaster()
         try:
             await self._create_database()
+            await import_pending_rows(instance)
         except CONNECTION_ERRORS as error:
             raise ServerError(f"cannot prepare the database {instance.section.database_name}: {error!r}") from error
         self._routing.update(Roles(self._node))

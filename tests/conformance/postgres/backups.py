@@ -14,6 +14,8 @@ SCHEMA = """
     CREATE TABLE numbers (number int PRIMARY KEY);
     CREATE TABLE total AS SELECT 0 AS count;
     CREATE TABLE ballast AS SELECT repeat(md5(n::text), 30) FROM generate_series(1, 10000) n;
+    CREATE UNLOGGED TABLE staging (id serial PRIMARY KEY, note text, parent int REFERENCES staging);
+    INSERT INTO staging (note, parent) VALUES (E'é\\t\\\\.', 2), (NULL, 1);
     GRANT SELECT ON numbers, total TO ann
 """
 WRITE = """
@@ -60,3 +62,7 @@ def assert_restored(url, required):
     assert rows == highest == total >= required
     assert query(url, "SELECT count(*) FROM ballast") == 10000
     assert query(url, WRITE) == total + 1
+    assert query(url, "SELECT array_agg(note) FROM staging") == ["é\t\\.", None]
+    assert query(url, "INSERT INTO staging DEFAULT VALUES RETURNING id") > 2
+    files = "SELECT count(*) FROM pg_ls_dir('.') name WHERE name LIKE '%unlogged'"
+    assert query(url, files) == 0

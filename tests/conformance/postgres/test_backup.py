@@ -17,11 +17,13 @@ from orrery.backup.restoring import restore
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
 from runtime.real import EventLoopNet, SystemRandomness
+from services.postgres.operations.template import save_template
 from services.postgres.server.locales import SOURCES_LIST
 from tests.conformance.backup.commands import SMALL, orrery, orrery_json
 from tests.conformance.backup.test_backup_commands import last_backup_s, restored_cluster
 from tests.conformance.clusters import OrreryCluster, wait_for
 from tests.conformance.postgres.backups import SCHEMA, assert_restored, continuous_writes, database_url, query
+from tests.conformance.postgres.child_server import running_server
 
 
 @pytest.fixture(scope="module")
@@ -69,11 +71,30 @@ def test_a_second_backup_shares_the_unchanged_tables_and_leaves_no_slot(source, 
     wait_for("the slot is dropped", lambda: query(url, "SELECT count(*) = 0 FROM pg_replication_slots"), 10)
 
 
-def test_a_tablespace_fails_the_backup(source, tmp_path):
+def copy_files(source, node_dir):
+    """Copies the running server as a checkpoint does, and returns the password."""
+    variables = orrery_json("env", "--data-dir", source)
+    save_template(ClusterDirectory(str(source)), variables, {"postgres-1": node_dir})
+    return variables["PGPASSWORD"]
+
+
+async def test_the_files_of_a_checkpoint_are_copied_under_writes(source, tmp_path):
+    with continuous_writes(database_url(source)) as acknowledged:
+        required = acknowledged[-1]
+        password = copy_files(source, tmp_path)
+        assert acknowledged[-1] > required
+    assert not list(source.glob("data/postgres-1/server/data/orrery_unlogged/*"))
+    async with running_server(tmp_path, password) as instance:
+        assert_restored(f"postgresql://postgres:{password}@127.0.0.1:{instance.port}/postgres", required)
+
+
+def test_a_tablespace_fails_the_backup_and_the_checkpoint(source, tmp_path):
     url = database_url(source)
     query(url, "CREATE TABLESPACE fast LOCATION ''", options="-c allow_in_place_tablespaces=on")
     try:
         error = orrery("backup", tmp_path, "--data-dir", source, code=1).stderr
+        with pytest.raises(OperatorError, match="it has tablespaces"):
+            copy_files(source, tmp_path / "checkpoint")
     finally:
         query(url, "DROP TABLESPACE fast")
     assert "tablespaces are not supported; move their tables to pg_default, and drop fast" in error

@@ -2,23 +2,18 @@
 
 import asyncio
 import random
-import socket
 from pathlib import Path
 
 import asyncpg
 import pytest
 import pytest_asyncio
 
-from net.security.tls import TlsSection
-from services.postgres.config import PostgresSection
-from services.postgres.routing import Routing
 from services.postgres.savepoints import connections as connections_module
 from services.postgres.savepoints import server as server_module
 from services.postgres.savepoints.database import Database
 from services.postgres.savepoints.server import ServerSavepoints
 from services.postgres.savepoints.wal import Wal
-from services.postgres.server.instance import Instance
-from services.postgres.server.standalone import StandaloneServer
+from tests.conformance.postgres.child_server import running_server
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -105,22 +100,11 @@ LARGE_OBJECTS = """
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def instance(tmp_path_factory):
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        _, port = listener.getsockname()
-    section = PostgresSection(
-        server_listen=f"127.0.0.1:{port}",
-        password="secret",
-        parameters=("fsync=off", "wal_compression=on", "autovacuum_naptime=1", "max_prepared_transactions=1"),
-        initdb_options=("--no-sync", "--wal-segsize=1", "--locale=C"),
-    )
-    instance = Instance(section, str(tmp_path_factory.mktemp("node")), TlsSection())
-    server = StandaloneServer("postgres-1", instance, Routing())
-    try:
-        await server.start()
+    parameters = ("wal_compression=on", "autovacuum_naptime=1", "max_prepared_transactions=1")
+    options = ("--no-sync", "--wal-segsize=1", "--locale=C")
+    node_dir = tmp_path_factory.mktemp("node")
+    async with running_server(node_dir, "secret", parameters, options) as instance:
         yield instance
-        await server.stop()
-    finally:
-        await instance.keeper.close()
 
 
 @pytest_asyncio.fixture(loop_scope="module")
