@@ -29,15 +29,12 @@ class _Cluster(SimCluster):
         return await Client.connect(runtime, self.address("cache-1"))
 
     async def roll_back(self, name: str) -> bool:
-        """Rolls back the first node, and cuts its power as soon as that has returned."""
         savepoints = self.services["cache-1"].savepoints
-        is_done = await self.members[0].spawn(savepoints.roll_back(name), name="rollback")
-        self.members[0].crash()
-        return is_done
+        return await self.members[0].spawn(savepoints.roll_back(name), name="rollback")
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_rollback_survives_a_power_loss(seed: int) -> None:
+def test_rollback_keeps_the_connection_and_survives_a_power_loss(seed: int) -> None:
     async def scenario(world: World) -> None:
         cluster = _Cluster(world, members=1)
 
@@ -46,8 +43,10 @@ def test_rollback_survives_a_power_loss(seed: int) -> None:
             await client.execute(("SET", "key", "saved", "EX", 1000), ("XADD", "stream", "1-1", "field", 1))
             cluster.members[0].kill()
             client = await cluster.connect(runtime)
-            await client.execute(("FLUSHALL",), ("SET", "new", 1), ("CONFIG", "SET", "timeout", 500))
-            assert await cluster.roll_back("start")
+            for _ in range(2):
+                assert await client.execute(("FLUSHALL",), ("CONFIG", "SET", "timeout", 500), ("INCR", "new")) == 1
+                assert await cluster.roll_back("start")
+            cluster.members[0].crash()
             client = await cluster.connect(runtime)
             reads = ("MGET", "key", "new"), ("PERSIST", "key"), ("XLEN", "stream"), ("CONFIG", "GET", "timeout")
             assert await client.execute_all(*reads) == [[b"saved", None], 1, 1, [b"timeout", b"0"]]
