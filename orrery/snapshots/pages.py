@@ -5,7 +5,7 @@ Only the restore that precedes each test runs in this process. All other changes
 
 import asyncio
 from contextlib import nullcontext
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -20,6 +20,7 @@ from cluster.service import ServiceConfig
 from cluster.users.tokens import FAULTS
 from net.http import HttpError, Request, Response, json_response
 from net.http.body import ConnectionDropped
+from orrery.snapshots.files import checkpoint_path
 from orrery.snapshots.store import describe_snapshot, find_snapshot, list_snapshots
 from orrery.snapshots.subcommand import Action, check_name, run_action, start_responder
 from plugin.errors import OperatorError
@@ -53,6 +54,10 @@ class SnapshotPages:
         self._live = live
         self._turn = asyncio.Lock()
 
+    @cached_property
+    def _is_temporary(self) -> bool:
+        return self._directory.require_state().is_temporary
+
     def add_routes(self, pages: RestDispatcher, config: ServiceConfig) -> None:
         keys = membership_keys(config.membership)
         if config.users.kv_peers:
@@ -67,9 +72,13 @@ class SnapshotPages:
 
         async def serve_change(action: Action, request: HttpRequest, name: str) -> Response:
             require_token(request.http)
-            _require_consent(config, action, request.http.body)
-            change = self._change(request.http, action, name, is_temporary=config.clock.temporary)
-            response = await asyncio.shield(change)  # A client that disconnects must not interrupt it.
+            if not config.faults.enabled:
+                raise HttpError(403, f"this node does not {action} snapshots: set [faults] enabled")
+            is_confirmed = _parse_options(request.http.body).yes
+            if action == "restore" and not is_confirmed and not self._is_temporary:
+                raise HttpError(428, 'this replaces all data of a persistent cluster; send {"yes": true} to confirm')
+            # A client that disconnects must not interrupt a change.
+            response = await asyncio.shield(self._change(request.http, action, name))
             if response is None:
                 raise ConnectionDropped
             return response
@@ -79,21 +88,26 @@ class SnapshotPages:
         for route, action in _CHANGES.items():
             pages.add(route, route, partial(serve_change, action), PUBLIC)
 
-    async def _change(self, request: Request, action: Action, name: str, *, is_temporary: bool) -> Response | None:
+    async def _change(self, request: Request, action: Action, name: str) -> Response | None:
         """Returns the response, or None if another process has sent it. Raises HttpError."""
         # Without `live`, a restore stops this node with its waiting requests, so only the directory's lock orders them.
         turn = nullcontext() if self._live is None else self._turn
         try:
             async with turn:
                 check_name(self._directory, action, name)
-                # In a persistent cluster, the command first saves `before-restore`.
-                if action == "restore" and is_temporary and self._live is not None:
-                    snapshot = find_snapshot(self._directory, name)
-                    if await self._live.restore(snapshot.checkpoint_id):
-                        return json_response(describe_snapshot(self._directory, name))
+                if action == "restore" and await self._restore_in_process(name):
+                    return json_response(describe_snapshot(self._directory, name))
                 return await self._run_command(request, action, name)
         except (OperatorError, OSError) as error:
             raise HttpError(500, str(error)) from error
+
+    async def _restore_in_process(self, name: str) -> bool:
+        """Returns False if the restore needs the command, which unpacks the snapshot and saves `before-restore`."""
+        if self._live is None or not self._is_temporary:
+            return False
+        checkpoint_id = find_snapshot(self._directory, name).checkpoint_id
+        is_unpacked = checkpoint_path(self._directory, checkpoint_id).is_dir()
+        return is_unpacked and await self._live.restore(checkpoint_id)
 
     async def _run_command(self, request: Request, action: Action, name: str) -> Response | None:
         transport = request.transport
@@ -102,7 +116,7 @@ class SnapshotPages:
         if can_pass_socket:
             responder = start_responder(self._directory, action, name, transport.get_extra_info("socket").fileno())
             transport.abort()  # This closes only the descriptor of this process.
-            # A thread that waited for the responder would delay the exit of this node, for which a restore waits.
+            # A thread that waited for the responder would delay the exit of this node.
             while responder.poll() is None:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)
             return None
@@ -115,13 +129,8 @@ class SnapshotPages:
         return await asyncio.to_thread(run_action, self._directory, action, name)
 
 
-def _require_consent(config: ServiceConfig, action: Action, body: bytes) -> None:
-    """Raises HttpError unless the node accepts changes, and the client has confirmed the loss of persistent data."""
-    if not config.faults.enabled:
-        raise HttpError(403, f"this node does not {action} snapshots: set [faults] enabled")
+def _parse_options(body: bytes) -> _Options:
     try:
-        options = msgspec.json.decode(body or b"{}", type=_Options)
+        return msgspec.json.decode(body or b"{}", type=_Options)
     except DECODE_ERRORS as error:
         raise HttpError(400, f'the body must be empty or {{"yes": true}}: {error}') from error
-    if action == "restore" and not options.yes and not config.clock.temporary:
-        raise HttpError(428, 'this replaces all data of a persistent cluster; send {"yes": true} to confirm')
