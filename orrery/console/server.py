@@ -1,5 +1,6 @@
 """The console's HTTP handler."""
 
+import asyncio
 import html
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
@@ -24,9 +25,12 @@ from orrery.console.logs import follow_log
 from orrery.console.observer import ClusterObserver
 from orrery.console.pages import page_titles, pages_by_service
 from orrery.console.request_log import RequestStreams
+from orrery.snapshots.store import list_snapshots
+from orrery.snapshots.subcommand import Action, check_name, run_action
 from plugin.errors import OperatorError
 from plugin.service_api import ServiceApiClient
 from plugin.views import View, ViewQuery
+from runtime.decode_errors import DECODE_ERRORS
 from runtime.real import SystemClock
 
 LIMITS = HttpLimits(body_bytes_max=12 << 20, buffered_bytes_max=64 << 20, connections_max=128)
@@ -39,8 +43,16 @@ _VIEWS = "/api/views/"
 _LOGS = "/api/logs/"
 _REQUESTS = "/api/requests"
 _FAULT_RULES = "/api/fault-rules"
+_SNAPSHOTS = "/api/snapshots"
 _SERVICE_APIS = "/api/services/"
 _SERVICE_FILES = "/pages/"
+
+
+class _SnapshotChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The arguments of `orrery snapshot`."""
+
+    action: Action
+    name: str
 
 
 class Console(RestDispatcher):
@@ -70,6 +82,8 @@ class Console(RestDispatcher):
             f"GET {_FAULT_RULES}": self._for_readers(self._list_fault_rules),
             "GET /api/fault-kinds": self._for_readers(self._list_fault_kinds),
             f"GET {_REQUESTS}": self._for_readers(self._serve_requests),
+            f"GET {_SNAPSHOTS}": self._for_readers(self._list_saved_snapshots),
+            f"POST {_SNAPSHOTS}": self._change_saved_snapshot,
             "GET /api/permissions": self._for_readers(self._serve_permissions),
             "GET /api/service-names": self._for_readers(self._list_services),
             "GET /api/pages": self._for_readers(self._list_pages),
@@ -204,6 +218,23 @@ class Console(RestDispatcher):
         batches = self._requests.follow(request.query)
         first = await anext(batches)
         return Response(200, _event_stream("requests", first, batches), content_type="text/event-stream")
+
+    async def _list_saved_snapshots(self, request: Request) -> Response:
+        self._require_log_access(request)
+        return json_response(list_snapshots(self._cluster.directory))
+
+    async def _change_saved_snapshot(self, request: Request) -> Response:
+        user = self._access.require_editor(request)
+        if user is not None and not user.holds_cluster_key:
+            raise HttpError(403, "snapshots include the users: log in as root, with ORRERY_TOKEN as the password")
+        try:
+            change = msgspec.json.decode(request.body, type=_SnapshotChange)
+        except DECODE_ERRORS as error:
+            raise HttpError(400, str(error)) from error
+        check_name(self._cluster.directory, change.action, change.name)
+        response = await asyncio.to_thread(run_action, self._cluster.directory, change.action, change.name)
+        self.observer.poll_now()
+        return response
 
     async def _serve_permissions(self, request: Request) -> Response:
         return json_response({"can_change_data": self._access.is_editor(request)})

@@ -1,5 +1,5 @@
 import "./account.js";
-import { get, isAdmin } from "./api.js";
+import { get, isAdmin, isReadOnly } from "./api.js";
 import { Events } from "./events.js";
 import { Faults } from "./faults.js";
 import { Navigation } from "./navigation.js";
@@ -9,6 +9,7 @@ import { showRequests } from "./requests.js";
 import { Rules } from "./rules.js";
 import { Services } from "./services.js";
 import { Sky, STATES } from "./sky.js";
+import { showSnapshots } from "./snapshots.js";
 import { followSnapshots } from "./streams.js";
 
 const KEPT_S = 86_400, CLOSE_S = 300, APART_S = 29;  // Samples older than CLOSE_S are downsampled, as in the history file.
@@ -19,14 +20,16 @@ const at = id => document.getElementById(id);
 const verdict = at("verdict"), span = at("span").querySelector("select");
 const events = new Events(at("events"));
 const lacksAdminRole = "user" in document.body.dataset && !isAdmin;  // Before a login, the page says what it needs.
-const navigation = new Navigation(at("navigation"), lacksAdminRole ? {} : { requests: "Requests" });
+const ownTitles = isReadOnly ? { requests: "Requests" } : { requests: "Requests", snapshots: "Snapshots" };
+const navigation = new Navigation(at("navigation"), lacksAdminRole ? {} : ownTitles);
 const rules = new Rules(at("rules"), acted);
 const faults = new Faults(at("faults"), acted);
 const sky = new Sky(at("sky"), pick);
 const services = new Services(at("services"), pick);
 const panel = new Panel(at("panel"), pick, navigation, services.plots);
 let picture = null, moments = [], selected = "";
-const pages = new Pages(navigation, at("page"), events.faults, new Map([["console/requests", page => showRequests(page, rules)]]), show);
+const ownPages = new Map([["console/requests", page => showRequests(page, rules)], ["console/snapshots", showSnapshots]]);
+const pages = new Pages(navigation, at("page"), events.faults, ownPages, show);
 
 function pick(kind, name) {
   selected = name;

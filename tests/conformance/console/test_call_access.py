@@ -126,6 +126,26 @@ def test_requests_and_fault_rules_need_the_permissions_of_logs_and_buttons(clust
     assert set(statuses(url, {"cookie": response.headers["set-cookie"].partition(";")[0]})) == {403}
 
 
+def test_only_the_edit_key_or_root_changes_snapshots(cluster, variables, with_users):
+    def statuses(url, headers):
+        send = partial(urllib3.request, url=f"{url}/api/snapshots", headers=headers, timeout=60)
+        return send("GET").status, send("POST", json={"action": "restore", "name": "missing"}).status
+
+    url, _, edit_key = variables[CONSOLE_VARIABLE].partition("/#")
+    view_key = ClusterDirectory(str(cluster._folder)).console_key.read_text().strip()
+    assert statuses(url, {}) == (401, 403)
+    assert statuses(url, {"x-orrery-key": view_key}) == (200, 403)
+    assert statuses(url, {"x-orrery-key": edit_key}) == (200, 404)
+
+    protected, _ = with_users
+    url, _, edit_key = protected[CONSOLE_VARIABLE].partition("/#")
+    login = log_in(*with_users)
+    ann = {"cookie": login.headers["set-cookie"].partition(";")[0], "x-orrery-edit-token": login.json()["edit_token"]}
+    assert statuses(url, ann) == (403, 403)
+    assert statuses(url, {"x-orrery-key": edit_key}) == (200, 401)
+    assert statuses(url, {"authorization": f"Bearer {protected[TOKEN_VARIABLE]}"}) == (200, 404)
+
+
 async def test_a_user_logs_in_and_creates_a_key(with_users, blank_tab):
     variables, password = with_users
     await blank_tab.visit(variables[CONSOLE_VARIABLE].replace("#", "?page=kv/keys&prefix=ann/new#"))

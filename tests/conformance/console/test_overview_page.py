@@ -99,7 +99,7 @@ async def test_no_labels_overlap_in_the_default_profile(blank_tab, variables, pi
     script = f"{REPLACE_RESPONSES}({json.dumps(responses)})"
     await blank_tab.session.call("Page.addScriptToEvaluateOnNewDocument", source=script)
     await blank_tab.visit(url, WIDTH, HEIGHT)
-    await blank_tab.expect("#navigation a", "Cluster", "Requests", *titles)
+    await blank_tab.expect("#navigation a", "Cluster", "Requests", "Snapshots", *titles)
     await blank_tab.expect_text("#rules td", "redis:SET")
     evaluate = blank_tab.session.evaluate
     await evaluate("new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))")
