@@ -438,6 +438,20 @@ BENCHMARKS = {
         "--rounds 1 --report-only",
         timeout_s=400,
     ),
+    "snapshots": Benchmark(
+        "Snapshots",
+        "bench.snapshots",
+        "A temporary cluster has 2,000 Redis keys, and 100 PostgreSQL tables of 200 rows, each with four indexes and a "
+        "foreign key. Each round changes six rows in four tables and four keys, restores a snapshot through the HTTP "
+        "API, and verifies the data on the same connections. In a second cluster, every table and the cache are ten "
+        "times as large. A third server with the same settings drops the database and creates it from a template, "
+        "with each `STRATEGY`; the summary has the faster one. That time excludes Redis and reconnecting. No server "
+        "calls fsync. The systems alternate for 50 rounds.",
+        "--report-only",
+        "--rounds 1 --rows 10 --report-only",
+        (needs.POSTGRES,),
+        timeout_s=400,
+    ),
     "suites": Benchmark(
         "Test suites of other projects",
         "bench.suites",

@@ -44,6 +44,7 @@ bench-rpc: ## compare the RPC engines; writes a table and a plot to build/bench-
 bench-scheduler: ## measure the throughput, delay and memory of the scheduler with 100,000 schedules
 bench-search: opensearch-peer ## compare the search service with OpenSearch (optional: CRANFIELD=DIR, a checkout of oussbenk/cranfield-trec-dataset)
 bench-small-objects: ministack-peer ## compare PutObject in the small profile with MiniStack and release 0.4
+bench-snapshots: ## compare the restore of a snapshot with a PostgreSQL template (needs postgresql)
 bench-sqs: elasticmq-peer ## compare the SQS API of three brokers with ElasticMQ
 bench-storage: peers ## compare the storage engines with RocksDB and LMDB; writes to build/bench-storage (KEYS=1000000)
 bench-suites: suite-sources dynalite-peer ## time three projects' test suites on Orrery and on their usual servers (needs redis-server, etcd-server, etcd-client, nodejs, iproute2)
