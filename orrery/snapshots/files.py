@@ -14,8 +14,11 @@ from orrery.supervision.owned_files import CHECKPOINTS
 from plugin.errors import OperatorError
 from plugin.local.mirror import mirror
 from plugin.local.state import ClusterDirectory, ClusterState, write_atomically
+from runtime.failpoints import failpoint, register
 from runtime.platform import sync_directory
 
+RESTORE_STEP = register("snapshots.restore_step")
+"""The failpoint between any two steps of a restore."""
 _MARKER = "restoring.json"
 
 
@@ -49,18 +52,22 @@ def require_free_space(directory: ClusterDirectory, size_bytes: int) -> None:
 
 def write_marker(directory: ClusterDirectory, sources: Mapping[str, str]) -> None:
     """Durably records the checkpoint of each service, for the case that the restore is interrupted."""
+    failpoint(RESTORE_STEP)
     write_atomically(checkpoints_dir(directory) / _MARKER, msgspec.json.encode(sources))
     sync_directory(checkpoints_dir(directory))
 
 
 def remove_marker(directory: ClusterDirectory) -> None:
     """Durably records that the restore is complete."""
+    failpoint(RESTORE_STEP)
     (checkpoints_dir(directory) / _MARKER).unlink()
     sync_directory(checkpoints_dir(directory))
+    failpoint(RESTORE_STEP)
 
 
 def restore_node_files(directory: ClusterDirectory, node: str, checkpoint_id: str) -> None:
     """Gives a stopped node its files from a checkpoint, or an empty directory if the checkpoint has none."""
+    failpoint(RESTORE_STEP)
     source = checkpoint_path(directory, checkpoint_id) / node
     source.mkdir(mode=0o700, exist_ok=True)
     mirror(source, directory.data_path(node))

@@ -5,7 +5,9 @@ resumed. Decision: docs/decisions/0241-snapshots.md.
 """
 
 import asyncio
+import gc
 import logging
+import sys
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
@@ -25,9 +27,12 @@ from plugin.errors import OperatorError
 from plugin.local.locks import try_command_lock
 from plugin.local.state import ClusterDirectory
 from runtime.clock_offset import ClockOffset
+from runtime.failpoints import failpoint
 
 RESUME_S_MAX = 300.0
 """The time after which a service that is not ready is left to a restart of the process, which reports the cause."""
+GARBAGE_GROWTH_MAX = 2
+"""The growth of the number of objects at which a collection is worth its pause of about 0.1 s."""
 
 _log = logging.getLogger(__name__)
 
@@ -50,6 +55,7 @@ class LiveCluster:
         """The size of each checkpoint that has been restored since it was saved."""
         self._lock = asyncio.Lock()
         self._has_failed = False
+        self._live_blocks = sys.getallocatedblocks()
 
     def add_node(self, runner: ServiceRunner[Any]) -> None:
         """Adds a node that is about to start, and serves the internal API on its admin port."""
@@ -123,7 +129,16 @@ class LiveCluster:
             raise _NotRestored(str(error)) from error
         for service in suspended:
             self._offsets_s[service, sources[service]] = self._offset.offset_s
+        if suspended:
+            self._collect_stopped_services()
         return suspended
+
+    def _collect_stopped_services(self) -> None:
+        """Collects garbage when it has grown, including the objects that a start of kv has frozen."""
+        if sys.getallocatedblocks() > GARBAGE_GROWTH_MAX * self._live_blocks:
+            gc.unfreeze()
+            gc.collect()
+            self._live_blocks = sys.getallocatedblocks()
 
     def _require_free_space(self, sources: Mapping[str, str]) -> None:
         checkpoint_ids = set(sources.values())
@@ -150,6 +165,7 @@ class LiveCluster:
                 if service in suspended:
                     continue
                 savepoints = self._runners[service].service.savepoints
+                failpoint(files.RESTORE_STEP)
                 if self._caches_data_of(service, [*suspended, *stale]) or not await savepoints.roll_back(checkpoint_id):
                     stale.append(service)
             if not stale:
