@@ -47,7 +47,7 @@ def hold_command_lock(path: Path) -> Iterator[None]:
 @contextmanager
 def try_command_lock(path: Path) -> Iterator[bool]:
     """Yields whether the lock file of a cluster's directory was free. If so, the block holds it."""
-    with path.open("rb") as file:
+    with path.open("ab") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:

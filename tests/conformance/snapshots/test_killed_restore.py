@@ -4,11 +4,11 @@ import base64
 import itertools
 import os
 import subprocess
-from contextlib import closing, suppress
+from contextlib import closing
 
 import pytest
 
-from orrery.testing import Cluster, ClusterError
+from orrery.testing import Cluster
 from services.postgres.server.installation import find_installation
 from tests.conformance.backup.commands import SMALL, _kv, _redis, environment, orrery, s3
 from tests.conformance.clusters import ORRERY, OrreryCluster
@@ -90,8 +90,11 @@ def test_a_persistent_cluster_keeps_its_earlier_data_until_the_last_step(tmp_pat
         assert steps >= 6
 
 
-@pytest.mark.needs_postgres
 def test_a_temporary_cluster_finishes_the_restore_at_its_next_start(steps_file):
+    try:
+        find_installation()
+    except ValueError as error:
+        pytest.skip(str(error))
     with Cluster("kv,cache,objects,postgres") as cluster:
         env = cluster.env
         write(env, b"saved")
