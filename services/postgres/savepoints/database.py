@@ -8,7 +8,6 @@ from decimal import Decimal
 from services.postgres.savepoints.connections import Connection
 from services.postgres.savepoints.relations import (
     LIST_RELATIONS,
-    PG_CLASS,
     Kind,
     Relation,
     select_digests,
@@ -58,14 +57,15 @@ class Database:
         self.contents: dict[int, SavedRows | SequenceValue] = {}
         """The relations that are known to have saved contents, provided that they are not suspects."""
         self._relations: dict[int, Relation] = {}
-        self._suspects = {PG_CLASS}
+        self._suspects: set[int] = set()
         """The relations that may have changed since their last inspection."""
+        self._is_catalog_suspect = True
         self._digests: dict[int, Decimal | None] = {}
         self._table_bytes: dict[int, int] = {}
 
     @property
     def has_suspects(self) -> bool:
-        return bool(self._suspects)
+        return self._is_catalog_suspect or bool(self._suspects)
 
     def suspect(self, files: Collection[RelationFile] | None) -> None:
         """Notes that transactions have written to these files, or with None to any file."""
@@ -74,10 +74,11 @@ class Database:
             file = (database, relation.file_number) if relation.is_logged else UNLOGGED
             if files is None or file in files:
                 self._suspects.add(relation.oid)
+                self._is_catalog_suspect |= relation.kind is Kind.CATALOG
 
     async def inspect(self, connection: Connection) -> None:
         """Updates `schema` and `contents` for the suspects."""
-        if PG_CLASS in self._suspects:
+        if self._is_catalog_suspect:
             await self._list_relations(connection)
         suspects = [self._relations[oid] for oid in self._suspects if oid in self._relations]
         digests = await self._read_digests(connection, suspects)
@@ -91,6 +92,7 @@ class Database:
                 self.contents.pop(oid, None)
         self._digests |= digests
         self._suspects.clear()
+        self._is_catalog_suspect = False
 
     async def save(self, connection: Connection, path_prefix: str) -> Image:
         """Saves the relations without known contents. The connection's snapshot must be that of `inspect`."""

@@ -5,7 +5,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 
-PG_CLASS = 1259
 _FIRST_USER_OID = 16384
 
 LIST_RELATIONS = """
@@ -16,6 +15,7 @@ LIST_RELATIONS = """
         pg_relation_filenode(c.oid) AS file_number, relisshared AS is_shared,
         relpersistence = 'p' AND relam IN (0, 2) AS is_logged, coalesce(seqcache > 1, false) AS is_cached,
         relkind = 'm' AS is_view,
+        relhasrules OR c.oid IN (SELECT tgrelid FROM pg_trigger WHERE tgenabled IN ('A', 'R')) AS reacts_to_replicas,
         CASE WHEN relhastriggers OR relhasrules
             THEN format('(%L, %L, %L)', relkind, relhastriggers, relhasrules) END AS flags,
         CASE WHEN relname = 'pg_depend' THEN 'objid' WHEN relnamespace = 11
@@ -69,6 +69,8 @@ class Relation:
     is_cached: bool
     """Whether sessions keep unused values of this sequence."""
     is_view: bool
+    reacts_to_replicas: bool
+    """Whether a trigger or a rule may fire in spite of `session_replication_role = replica`."""
     flags: str | None
     """The values of relkind, relhastriggers and relhasrules, if it has triggers or rules."""
     object_column: str | None
@@ -96,7 +98,7 @@ class Relation:
         if path:
             # Without FREEZE, an older snapshot would see a truncated table as empty.
             statements.append(f"COPY {self.name} FROM '{path}' (ENCODING SQL_ASCII, FREEZE {truncates})")
-        if self.flags is None:
+        if self.flags is None or not (truncates or self.reacts_to_replicas):
             return ";".join(statements)
         # To this transaction alone, the relation is a plain table, without triggers, rules and foreign keys. ALTER
         # TABLE would fire event triggers, and could neither truncate a referenced table nor fill a materialized view.
@@ -116,10 +118,11 @@ def select_digests(relations: Iterable[Relation]) -> str:
             rows = relation.rows
         else:
             column = relation.object_column
-            version = f"{column} || ' ' || xmin"
+            row_hash = f"hashoidextended({column}, xmin::text::bigint)"
             if definition := _DEFINITIONS.get(relation.name):
-                version = f"CASE WHEN {column} >= {_FIRST_USER_OID} THEN {definition}::text ELSE {version} END"
-            digest = f"sum(hashtextextended({version}, 0))"
+                definition_hash = f"hashtextextended({definition}::text, 0)"
+                row_hash = f"CASE WHEN {column} >= {_FIRST_USER_OID} THEN {definition_hash} ELSE {row_hash} END"
+            digest = f"sum({row_hash})"
             rows = f"{relation.name} t WHERE {column} NOT IN (TABLE ignored)"
         file = f"pg_relation_size({relation.oid}), pg_relation_filenode({relation.oid})"
         selects.append(f"SELECT {relation.oid}, {digest}, {file} FROM {rows}")

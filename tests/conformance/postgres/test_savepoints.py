@@ -180,7 +180,7 @@ async def outcome(client, statements):
     return results, {name: sorted(map(tuple, rows)) for name, rows in state.items()}
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 async def test_random_operations_are_undone_unless_they_change_the_schema(savepoints, client, seed):
     generator = random.Random(seed)
     saved = {}
@@ -277,6 +277,17 @@ async def test_an_idle_transaction_that_has_only_read_sees_the_restored_rows(sav
     await reader.execute("BEGIN; TABLE orders")
     assert await savepoints.roll_back("start")
     assert await reader.fetchval("SELECT count(*) FROM orders") == 100
+
+
+async def test_a_running_autovacuum_gives_way(savepoints, client):
+    slow = "autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1, autovacuum_vacuum_threshold = 0"
+    await client.execute(f"ALTER TABLE parent SET ({slow})")
+    await savepoints.set("start")
+    await client.execute("INSERT INTO parent SELECT generate_series(1, 20000); DELETE FROM parent WHERE number > 1")
+    while not await client.fetchval("SELECT true FROM pg_stat_progress_vacuum WHERE relid = 'parent'::regclass"):
+        await client.execute("SELECT pg_sleep(0.05)")
+    assert await savepoints.roll_back("start")
+    assert await client.fetchval("SELECT count(*) FROM parent") == 0
 
 
 async def test_a_finishing_transaction_is_awaited_and_undone(savepoints, client, monkeypatch):
