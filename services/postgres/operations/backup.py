@@ -22,12 +22,13 @@ from runtime import Disk
 from runtime.decode_errors import DECODE_ERRORS
 from services.postgres.server import unlogged
 from services.postgres.server.installation import Installation, find_installation
+from services.postgres.server.parameters import UNLOGGED_EXPORTS
 
 FORMAT = 1
 CONTENTS = "postgres/contents.json"
 FILES = "postgres/data/"
 FAILOVER_S_MAX = 60.0
-_EXPORT_LABEL = re.compile(rf"^LABEL: ({unlogged.EXPORTS}/\w++)$", re.MULTILINE)
+_EXPORT_LABEL = re.compile(rf"^LABEL: ({UNLOGGED_EXPORTS}/\w++)$", re.MULTILINE)
 
 
 class Contents(msgspec.Struct):

@@ -20,9 +20,8 @@ from runtime.platform import is_fsync_disabled
 from services.postgres.config import PostgresSection
 from services.postgres.server.installation import find_installation
 from services.postgres.server.locales import default_locale, icu_fallback, provide_locales, required_locales
-from services.postgres.server.parameters import INITDB_FILE, UNRECORDED_SESSION, format_password_entry
+from services.postgres.server.parameters import INITDB_FILE, UNLOGGED_EXPORTS, UNRECORDED_SESSION, format_password_entry
 from services.postgres.server.progress import Progress
-from services.postgres.server.unlogged import EXPORTS
 
 QUERY_S_MAX = 5.0
 CREATE_DATABASE_S_MAX = 12 * QUERY_S_MAX
@@ -82,7 +81,7 @@ class Instance(ExternalServer):
         await self._provide_locales(locales)
         await self._set_connection_defaults()
         # The lock proves that no server uses this directory. The file may name any process, as in a copied directory.
-        await self.run("rm", "-rf", f"{self.data}/postmaster.pid", f"{self.data}/{EXPORTS}")
+        await self.run("rm", "-rf", f"{self.data}/postmaster.pid", f"{self.data}/{UNLOGGED_EXPORTS}")
         if self.has_data:  # The data may be that of a replicated member, which cannot create tablespaces.
             await self.run("sh", "-c", '[ ! -d "$0" ] || chmod u+w "$0"', f"{self.data}/pg_tblspc")
         await self._copy_tls_files()

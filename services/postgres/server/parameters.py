@@ -19,6 +19,8 @@ UNRECORDED_SESSION = (
 """The settings that keep a session's statements, which can contain passwords, out of the log and the statistics."""
 EXACT_TEXT = ("datestyle=iso", "intervalstyle=postgres", "extra_float_digits=3", "xmloption=content", "array_nulls=on")
 """The settings with which COPY reads exactly the values that it has written."""
+UNLOGGED_EXPORTS = "orrery_unlogged"
+"""The folder, in the data directory, of the exports of `unlogged.py`. Each start deletes it."""
 INITDB_FILE = "initdb.conf"
 """A copy, in the data directory, of the parameters that initdb chose, such as those that depend on the locale."""
 

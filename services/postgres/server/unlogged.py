@@ -13,13 +13,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cluster.external.directory import DATA
-from services.postgres.server.parameters import EXACT_TEXT
+from services.postgres.server.parameters import EXACT_TEXT, UNLOGGED_EXPORTS
 
 if TYPE_CHECKING:  # Commands import this module too.
     from services.postgres.server.instance import Instance
 
-EXPORTS = "orrery_unlogged"
-"""The parent of the exports' folders. Each start deletes it."""
 PENDING = "pgsql_tmp.orrery_unlogged"
 """pg_basebackup skips names with this prefix, so no clone imports the rows again."""
 _BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ;" + "".join(f"SET LOCAL {setting};" for setting in EXACT_TEXT)
@@ -67,7 +65,7 @@ _IMPORT = f"""{_BEGIN}
 
 def new_folder() -> str:
     """Returns the folder for an export, relative to the data directory."""
-    return f"{EXPORTS}/{secrets.token_hex(8)}"
+    return f"{UNLOGGED_EXPORTS}/{secrets.token_hex(8)}"
 
 
 def export_sql(folder: str) -> str:
