@@ -150,11 +150,10 @@ def missing_settings(manifest: Manifest, service: str, settings: Mapping[str, ob
 def _members_to_restore(parent: Path, state: ClusterState, nodes: Sequence[str]) -> list[RestoredMember]:
     token = state.cluster_token
     paths = {node: str(parent / node) for node in nodes}
-    added_ids = {node: int(text, 16) for node, text in state.member_ids.items()}
     return [
         RestoredMember(
             node,
-            added_ids.get(node) or member_id(token, node),
+            member_id(token, node),
             cluster_id(token),
             real_runtime(path),
             data_dir=path,

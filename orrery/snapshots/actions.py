@@ -107,11 +107,10 @@ def _save_before_restore(directory: ClusterDirectory, state: ClusterState) -> st
 def _prepare_checkpoint(directory: ClusterDirectory, state: ClusterState, name: str, snapshot: Snapshot) -> list[str]:
     """Unpacks a snapshot for the cluster's current nodes. Returns the services that store data, but not in it."""
     path = checkpoint_path(directory, snapshot.checkpoint_id)
-    # In the small profile, equal names imply equal member IDs.
-    is_reusable = state.is_temporary and state.profile == "small"
+    is_reusable = state.is_temporary and state.profile == "small"  # Other clusters can lose members.
     has_all_nodes = all((path / node).exists() for node in state.nodes)
-    if not snapshot.backup and not has_all_nodes:
-        raise OperatorError(f"{name} cannot be restored, because nodes have been added since the cluster's start")
+    if not snapshot.backup and (state.left or not has_all_nodes):
+        raise OperatorError(f"{name} cannot be restored, because the cluster has other nodes than at its start")
     if not snapshot.backup or (is_reusable and has_all_nodes):
         return []
     repository = Repository(FolderStorage(store.snapshot_path(directory, name)), read_passphrase(None))

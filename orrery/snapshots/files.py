@@ -74,10 +74,21 @@ def restore_node_files(directory: ClusterDirectory, node: str, checkpoint_id: st
 
 
 def restore_files(directory: ClusterDirectory, state: ClusterState, sources: Mapping[str, str]) -> None:
-    """Gives the stopped nodes of each service in `sources` the files of its checkpoint."""
+    """Gives the stopped nodes of each service in `sources` the files of its checkpoint.
+
+    The files record no `orrery add` or `orrery remove`, so the service's current nodes become its initial members.
+    """
+    if state.member_ids or state.left:
+        state.member_ids = {name: each for name, each in state.member_ids.items() if _service_of(name) not in sources}
+        state.left = [name for name in state.left if _service_of(name) not in sources]
+        directory.save(state)
     for name, node in state.nodes.items():
         if node.service in sources:
             restore_node_files(directory, name, sources[node.service])
+
+
+def _service_of(node: str) -> str:
+    return node.rpartition("-")[0]
 
 
 def finish_interrupted_restore(directory: ClusterDirectory, state: ClusterState) -> None:
