@@ -5,6 +5,8 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from decimal import Decimal
 
+import asyncpg
+
 from services.postgres.savepoints.connections import Connection
 from services.postgres.savepoints.relations import (
     LIST_RELATIONS,
@@ -123,15 +125,15 @@ class Database:
         """Returns the relations whose contents may not be those of an image with the same schema."""
         return [self._relations[oid] for oid, content in image.contents.items() if self.contents.get(oid) != content]
 
-    async def refill(self, connection: Connection, image: Image, guard: str, read_tables: Collection[int]) -> None:
+    async def refill(self, connection: Connection, image: Image, guard: str, read_tables: Collection[int]) -> bool:
         """Gives the relations the contents of an image with the same schema, in one transaction.
 
         The statement `guard` runs once no other session can write to the tables. Other sessions hold locks on
-        `read_tables`.
+        `read_tables`. Returns False if a lock is not available, or if the guard divides by zero.
         """
         relations = self.differences(image)
         statements = ["BEGIN"]
-        if names := [f"ONLY {each.name}" for each in relations if each.kind is Kind.TABLE and not each.is_view]:
+        if names := [f"ONLY {relation.locked_table}" for relation in relations if relation.locked_table]:
             statements.append(f"LOCK {', '.join(names)} IN EXCLUSIVE MODE")
         statements.append(guard)
         # The functions of indexes, checks and generated columns often name others without a schema.
@@ -153,13 +155,18 @@ class Database:
         statements.append("RESET search_path")
         if setvals:  # These come last, because no rollback undoes them.
             statements.append(f"VALUES {', '.join(setvals)}")
-        await connection.execute(";".join(statements))
+        try:
+            await connection.execute(";".join(statements))
+        except (asyncpg.LockNotAvailableError, asyncpg.DeadlockDetectedError, asyncpg.DivisionByZeroError):
+            await connection.execute("ROLLBACK")
+            return False
         digests = await self._read_digests(connection, relations)
         await connection.execute("COMMIT")
         self._digests |= digests
         for relation in relations:
             if relation.kind is Kind.TABLE or self._is_watched_after_setval(relation.oid):
                 self.contents[relation.oid] = image.contents[relation.oid]
+        return True
 
     def _is_watched_after_setval(self, oid: int) -> bool:
         """Returns whether the first nextval after a setval writes WAL."""

@@ -14,6 +14,10 @@ LIST_RELATIONS = """
             ELSE 'catalog' END AS kind,
         pg_relation_filenode(c.oid) AS file_number, relisshared AS is_shared,
         relpersistence = 'p' AND relam IN (0, 2) AS is_logged, coalesce(seqcache > 1, false) AS is_cached,
+        CASE WHEN relkind = 'S' THEN (
+            SELECT refobjid::regclass::text FROM pg_depend
+            WHERE classid = 1259 AND objid = c.oid AND refclassid = 1259 AND refobjsubid > 0 LIMIT 1
+        ) WHEN relkind = 'r' THEN c.oid::regclass::text END AS locked_table,
         relkind = 'm' AS is_view,
         relhasrules OR c.oid IN (SELECT tgrelid FROM pg_trigger WHERE tgenabled IN ('A', 'R')) AS reacts_to_replicas,
         CASE WHEN relhastriggers OR relhasrules
@@ -24,7 +28,7 @@ LIST_RELATIONS = """
     WHERE relkind IN ('r', 'm', 'S') AND relpersistence <> 't' AND relispopulated
         AND (c.oid >= 16384 OR relnamespace = 11 AND relname NOT IN ('pg_statistic', 'pg_statistic_ext_data'))
 """
-"""Returns the fields of each Relation. The namespace 11 is pg_catalog, and the access method 2 is heap."""
+"""Returns the fields of each Relation. The OID 11 is pg_catalog, 2 the access method heap, and 1259 pg_class."""
 _IGNORED_OBJECTS = """
     WITH RECURSIVE temporary (id) AS (
         SELECT oid FROM pg_namespace WHERE nspname LIKE 'pg\\_%temp\\_%'
@@ -68,6 +72,8 @@ class Relation:
     """Whether the WAL has heap or sequence records for it."""
     is_cached: bool
     """Whether sessions keep unused values of this sequence."""
+    locked_table: str | None
+    """The table that no client may write to during a refill: this one, or the one that owns this sequence."""
     is_view: bool
     reacts_to_replicas: bool
     """Whether a trigger or a rule may fire in spite of `session_replication_role = replica`."""

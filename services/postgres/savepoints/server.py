@@ -17,6 +17,7 @@ from cluster.external.directory import DATA, read_server_file
 from services.postgres.savepoints.connections import Connections
 from services.postgres.savepoints.database import Database, Image, SavedRows
 from services.postgres.savepoints.monitor import Monitor, Probe, count_guard
+from services.postgres.savepoints.relations import Kind
 from services.postgres.server import system_settings
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 
@@ -29,8 +30,6 @@ _FILE_PREFIX = "savepoint-"
 _LIST_DATABASES = "SELECT oid, datname FROM pg_database WHERE datallowconn"
 _TRANSIENT_ERRORS = (
     asyncpg.LockNotAvailableError,
-    asyncpg.DeadlockDetectedError,
-    asyncpg.DivisionByZeroError,  # See `count_guard`.
     # The others mean that the session has ended. Test suites end all sessions before they drop a database.
     asyncpg.AdminShutdownError,
     asyncpg.ConnectionDoesNotExistError,
@@ -132,8 +131,8 @@ class ServerSavepoints:
                 probe = await self._find_suspects()
                 if not probe.is_busy:
                     await self._compare(savepoint, probe)
-                    await self._refill(savepoint, probe)
-                    return
+                    if await self._refill(savepoint, probe):
+                        return
             await asyncio.sleep(POLL_S)
         raise NeedsRestart("a transaction has uncommitted writes or holds a lock")
 
@@ -147,20 +146,23 @@ class ServerSavepoints:
                 await database.inspect(await self._connections.to(database.name))
             if database.schema != image.schema:
                 raise NeedsRestart("the schema, the roles or the databases have changed")
-            if probe.slots and database.differences(image):
+            if probe.slots and any(relation.kind is Kind.TABLE for relation in database.differences(image)):
                 raise NeedsRestart("the consumer of a replication slot would receive the refilled rows")
 
-    async def _refill(self, savepoint: Savepoint, probe: Probe) -> None:
+    async def _refill(self, savepoint: Savepoint, probe: Probe) -> bool:
+        """Refills the databases that differ. Returns False if a transaction has interfered."""
         count = probe.transaction_count
         for oid, image in savepoint.images.items():
             database = self._databases[oid]
             if database.differences(image):
                 connection = await self._connections.to(database.name)
                 # If a transaction has written since the probe, the refill would undo only a part of it.
-                await database.refill(connection, image, count_guard(count), probe.locked_relations)
+                if not await database.refill(connection, image, count_guard(count), probe.locked_relations):
+                    return False
                 count += 1
         if count != probe.transaction_count:
             await self._monitor.skip_own_writes(count)
+        return True
 
     async def _find_suspects(self) -> Probe:
         probe, files = await self._monitor.poll()

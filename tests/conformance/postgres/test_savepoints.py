@@ -305,13 +305,21 @@ async def test_a_transaction_just_before_the_refill_is_undone_completely(savepoi
     async def write_and_refill(*arguments):
         monkeypatch.undo()
         await client.execute("DELETE FROM users")
-        await refill(*arguments)
+        return await refill(*arguments)
 
     state = await dump(client)
     await client.execute("DELETE FROM orders WHERE id = 1")
     monkeypatch.setattr(Database, "refill", write_and_refill)
     assert await savepoints.roll_back("start")
     assert await dump(client) == state
+
+
+@pytest.mark.usefixtures("impatient")
+async def test_a_sequence_is_not_reset_while_a_client_writes_to_its_table(savepoints, client):
+    await client.execute("SELECT nextval('users_id_seq')")
+    await client.execute("BEGIN; LOCK users IN ROW EXCLUSIVE MODE")  # An INSERT has this lock before its nextval.
+    assert not await savepoints.roll_back("start")
+    assert await client.fetchval("SELECT nextval('users_id_seq')") == 22
 
 
 async def test_a_savepoint_excludes_a_transaction_that_commits_later(savepoints, client):
