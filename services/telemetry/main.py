@@ -94,7 +94,7 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         await self._open_metrics()
         self._open_rules(rules.shards[0], catalog)
         await self._open_traces_and_logs()
-        receiver = OtlpReceiver(self.otlp_stores, self.process.metrics)
+        self._receiver = receiver = OtlpReceiver(self.otlp_stores, self.process.metrics)
         receiver.add_routes(self.rest)
         for port in self.client_ports:
             receiver.register(port.server)
@@ -169,6 +169,12 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         scope.spawn(reclaim(self._series, lambda shard: shard.state.live_bytes()), name="series space")
         for batches in (self._spans, self._log_records):
             scope.spawn(reclaim(batches, lambda shard: shard.state.stored_batch_bytes()), name="batch space")
+
+    def count_changes(self) -> int:
+        """Does not count the scrapes and the default rules with which Orrery monitors itself, every second."""
+        requests = self.process.request_metrics.count_writes() + self._receiver.export_count
+        background_writes = self._scraper.application_scrapes + self.rules.application_changes
+        return self.process.clock_offset.move_count + requests + background_writes
 
     async def drain(self) -> None:
         self._api.is_draining = True

@@ -84,6 +84,7 @@ class OtlpReceiver:
         """Creates the receiver. `stores` maps each signal name (`traces`, `logs`, `metrics`) to its store."""
         self._stores = stores
         self._active_bytes = 0
+        self.export_count = 0
         self._requests = Counter(
             "orrery_telemetry_otlp_requests",
             "OTLP export requests, by outcome: ok, partial, invalid, too_large or unavailable.",
@@ -144,6 +145,7 @@ class OtlpReceiver:
         return _http_response(200, result, [], is_json=is_json)
 
     async def _export(self, signal: str, payload: bytes, request: ClientRequest | None, warning: str = "") -> Message:
+        self.export_count += 1
         rejected, reason = await self._stores[signal](payload)
         response: Any = GetMessageClass(SERVICES[signal].methods[0].output_type)()
         if rejected or reason or warning:

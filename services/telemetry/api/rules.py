@@ -69,6 +69,7 @@ class RulesApi:
             raise RuleFileError("a file name has 1 to 128 letters, digits, dots, hyphens and underscores")
         async with self._parsing:
             await self._manager.catalog.parse(request.name, request.text)
+        self._manager.application_changes += 1
         await self._manager.shard.propose(PutRuleFile(request.name, request.text))
         return request
 
@@ -80,6 +81,7 @@ class RulesApi:
 
     async def delete_rule_file(self, request: pb.RuleFileRequest) -> pb.DeleteRuleFileResponse:
         name = request.name.removeprefix(UPLOADED_PREFIX)
+        self._manager.application_changes += 1
         if not _FILE_NAME.fullmatch(name) or not await self._manager.shard.propose(DeleteRuleFile(name)):
             raise RuleFileNotFound(name)
         return pb.DeleteRuleFileResponse()

@@ -19,7 +19,7 @@ from cluster.telemetry.samples import COUNTER, GAUGE, Sample, ScrapeTimeCollecto
 from runtime import Clock, Net
 from runtime.tasks import TaskScope
 from services.telemetry.promql import Engine, QueryError, QueryLimits
-from services.telemetry.rules.catalog import RuleCatalog
+from services.telemetry.rules.catalog import DEFAULT_RULES_FILE, RuleCatalog
 from services.telemetry.rules.config import RulesSection
 from services.telemetry.rules.evaluation import GroupEvaluator, RuleStore
 from services.telemetry.rules.files import RuleGroup
@@ -68,6 +68,8 @@ class RuleManager:
         self.catalog = catalog
         self.notifier = Notifier(shard, config, net, clock, external_url)
         self.counters = EvaluationCounters()
+        self.application_changes = 0
+        """The number of changes and evaluations of rule files other than Orrery's own."""
         self._store = store
         self._external_url = external_url
         self._clock = clock
@@ -158,6 +160,8 @@ class RuleManager:
             barrier_warnings = await self._store.read_barrier()
             if barrier_warnings:  # Without a quorum, missing samples would resolve alerts.
                 return
+            if group.file != DEFAULT_RULES_FILE:
+                self.application_changes += 1
             previous = self.state.groups.get(group.key, NOT_EVALUATED)
             other_bytes = sum(status.alert_bytes for status in self.state.groups.values()) - previous.alert_bytes
             available_bytes = max(previous.alert_bytes, TOTAL_ALERT_BYTES_MAX - other_bytes)

@@ -136,6 +136,8 @@ class Scraper:
         self._target_net = target_net
         self._slots = asyncio.Semaphore(CONCURRENT_SCRAPES_MAX)
         self._targets: dict[Labels, _Target] = {}
+        self.application_scrapes = 0
+        """The number of scrapes of targets other than Orrery's nodes."""
         self._term = 0
         """The Raft term in which `_targets` was loaded."""
         self._failing_since_s: float | None = None
@@ -318,6 +320,8 @@ class Scraper:
 
     async def _write(self, target: _Target, scraped: Exposition, time_ms: int) -> ReplicaError | None:
         """Stores a scrape's samples, stale markers and status series. Returns a ReplicaError, not raising it."""
+        if ("job", ORRERY_JOB) not in target.labels:
+            self.application_scrapes += 1
         # As in Prometheus, a series with its own timestamps gets no stale marker.
         live = {labels for position, labels in enumerate(scraped.labels) if position not in scraped.times_ms}
         stale = sorted(target.live.difference(scraped.labels))
