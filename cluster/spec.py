@@ -164,11 +164,13 @@ class ExternalListener:
 class ExternalSpec:
     """An installed server that a service runs as a `cluster.external.server.ExternalServer`.
 
-    It keeps real time, binds its own ports and needs its own image, so it is not part of `all` or of the simulator.
+    It uses real time, binds its own ports and needs its own image, so it is not part of `all` or of the simulator.
     """
 
     bin_dir_setting: str
     """The setting that names the installation, which `operations/installation.py` checks."""
+    clock_setting: str
+    """The Boolean setting with which the server's time follows `orrery clock`. Test clusters turn it on by default."""
     backup_port: str
     """The name of the port that serves backups."""
     has_replication: bool

@@ -30,6 +30,8 @@ class Unfinished:
     """The work that continues after the advance has returned."""
     capped: list[str] = field(default_factory=list)
     """The work of which a limit has left out a part."""
+    real_time: dict[str, str] = field(default_factory=dict)
+    """The uses of time that could have moved but have not, with the reason, by service."""
 
 
 Handler = Callable[[], Awaitable[Unfinished | None]]
@@ -133,6 +135,7 @@ class ClockOffset:
                     for result in await self._run(stage):
                         unfinished.pending += result.pending
                         unfinished.capped += result.capped
+                        unfinished.real_time |= result.real_time
             finally:
                 self.step_s = 0.0
             return unfinished

@@ -39,10 +39,15 @@ class ClockReading(msgspec.Struct, frozen=True):
 
 
 class AdvanceResult(ClockReading, frozen=True):
-    """The response to an `Advance`. The lists are those of `runtime.clock_offset.Unfinished`."""
+    """The response to an `Advance`. The other fields are those of `runtime.clock_offset.Unfinished`."""
 
     pending: list[str] = []
     capped: list[str] = []
+    real_time: dict[str, str] = {}
+
+    def describe_real_time(self) -> list[str]:
+        """Returns a sentence for each service whose time has not moved."""
+        return [f"The time of {name} did not move for {uses}." for name, uses in self.real_time.items()]
 
 
 def parse_advance_s(duration: float | str) -> float:

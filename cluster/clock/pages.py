@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Sequence
+from dataclasses import asdict
 
 import msgspec
 
@@ -67,7 +68,7 @@ class ClockPages:
         # A client that disconnects must not interrupt the advance between two services.
         unfinished = await asyncio.shield(self._advance(seconds))
         now_s = self._clock.wall_s()
-        return json_response(AdvanceResult(now_s, self._offset.offset_s, unfinished.pending, unfinished.capped))
+        return json_response(AdvanceResult(now_s, self._offset.offset_s, **asdict(unfinished)))
 
     def _parse(self, body: bytes) -> float:
         """Returns the seconds of a valid and confirmed request. Raises HttpError."""

@@ -9,7 +9,7 @@ import os
 import signal
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -42,6 +42,8 @@ class ExternalServer(ABC):
         self.node_dir = Path(data_dir).absolute()
         self.keeper = Keeper(unprivileged_account(os_user), self._log_line)
         self.environment = {name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ}
+        self.server_files: dict[str, str] = {}
+        """The files that only the server gets, by the variable that names each. They must be set before `open`."""
         self.fatal_line = ""
         """The latest fatal error in the output of the current or last command."""
         self._last_lines: deque[str] = deque(maxlen=4)
@@ -76,7 +78,8 @@ class ExternalServer(ABC):
         home = self.node_dir / HOME
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         cache = [] if self._archive is None else [str(self._archive.parent)]
-        await self.keeper.start(str(self.node_dir / LOCK), [str(home), *cache, *shared_directories])
+        shared = [str(home), *cache, *shared_directories, *self.server_files.values()]
+        await self.keeper.start(str(self.node_dir / LOCK), shared)
         identity = self.node_dir / "identity.json"
         if not identity.exists():  # It marks the directory as Orrery's.
             identity.write_text('{"format": 1}\n')
@@ -108,7 +111,8 @@ class ExternalServer(ABC):
 
     async def start(self, *command: str) -> None:
         """Starts the server, and waits until it is ready. Raises ServerError."""
-        self.spawn(*command)
+        variables = {name: self.keeper.path(file) for name, file in self.server_files.items()}
+        self.spawn(*command, variables=variables)
         while not self.is_ready:
             if not self.keeper.is_busy:
                 raise await self.failure(command[0])
@@ -137,11 +141,11 @@ class ExternalServer(ABC):
             await asyncio.sleep(STOP_POLL_S)
             stalled_s += STOP_POLL_S
 
-    def spawn(self, *command: str, stdin: str = "") -> None:
+    def spawn(self, *command: str, stdin: str = "", variables: Mapping[str, str] = {}) -> None:
         """Starts a command as the server's user."""
         self._last_lines.clear()
         self.fatal_line = ""
-        self.keeper.spawn(command, self.environment, stdin=stdin)
+        self.keeper.spawn(command, {**self.environment, **variables}, stdin=stdin)
 
     async def run(self, *command: str, stdin: str = "") -> None:
         """Runs a command as the server's user. Raises ServerError."""

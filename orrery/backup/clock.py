@@ -38,9 +38,9 @@ def restored_profile(manifest: Manifest) -> str:
     return "small" if manifest.clock_offset_s else manifest.cluster.profile
 
 
-async def restore_clock_offset(manifest: Manifest, service: str, members: Sequence[RestoredMember]) -> None:
+async def restore_clock_offset(manifest: Manifest, members: Sequence[RestoredMember]) -> None:
     """Stores the backup's offset with the restored data of a service. Raises OSError."""
-    if not manifest.clock_offset_s or SERVICES[service].external:
+    if not manifest.clock_offset_s:
         return
     for member in members:
         if member.runtime is not None:

@@ -83,7 +83,7 @@ async def restore_nodes(
                 members = _members_to_restore(parent, state, nodes)
                 async with repository.detect_concurrent_removal(manifest.name):
                     await service_backup(service, is_exact=exact).restore(backup, record.groups, members, disk)
-                await restore_clock_offset(manifest, service, members)
+                await restore_clock_offset(manifest, members)
     show_status("")
 
 

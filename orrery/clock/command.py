@@ -50,16 +50,17 @@ def run(action: str, data_dir: str, as_json: bool, duration: str = "", yes: bool
     report_held_deliveries(state)
     specs = [node.service for node in cluster_nodes(state)]
     real_time = {spec.name: spec.real_time_uses for spec in specs if spec.real_time_uses}
+    result.real_time.update(real_time)
     if as_json:
-        print(msgspec.json.encode(msgspec.structs.asdict(result) | {"real_time": real_time}).decode())
+        print(msgspec.json.encode(result).decode())
         return 0
     print(_describe_time(result))
     if result.pending:
         print(f"Still being delivered: {', '.join(result.pending)}.")
     if result.capped:
         print(f"More runs were due than one advance starts, so advance in smaller steps: {', '.join(result.capped)}.")
-    for name, uses in real_time.items():
-        print(f"The time of {name} did not move for {uses}.")
+    for sentence in result.describe_real_time():
+        print(sentence)
     return 0
 
 

@@ -82,7 +82,8 @@ class JobCluster:
 
     def start(self, options: Mapping[str, Any]) -> None:
         try:
-            self.environment = self._controller.start_cluster(**options)
+            # `age_data` moves the stored times instead, so that no result depends on a C compiler.
+            self.environment = self._controller.start_cluster(**options, moves_server_clocks=False)
         except OperatorError as error:
             raise self._with_log(error) from error
 

@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 
 import msgspec
 
+from cluster.clock.offset_file import FILE as OFFSET_FILE
 from cluster.deployment.catalog import import_service_module, services_with_module
 from cluster.users.tokens import read_root_token
 from orrery.cli.up import REGISTERED_S_MAX, wait_until_registered
@@ -60,6 +61,10 @@ def save_checkpoint(
             copies = {name: path / name for name, node in state.nodes.items() if node.service == service}
             variables = client_variables_with_secrets(directory, state)
             import_service_module(service, "operations.template").save_template(directory, variables, copies)
+            for name, copy in copies.items():
+                (copy / OFFSET_FILE).unlink(missing_ok=True)
+                with suppress(FileNotFoundError):
+                    shutil.copy(directory.data_path(name) / OFFSET_FILE, copy / OFFSET_FILE)
             remaining -= copies.keys()
     with _paused(state, remaining):  # The copy is then what a crash would leave.
         for name in remaining:

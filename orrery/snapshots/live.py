@@ -152,7 +152,7 @@ class LiveCluster:
         for service in self._runners:
             if service in sources:
                 offsets_s.append(self._offsets_s.get((service, sources[service]), 0.0))
-            elif SERVICES[service].has_members:
+            elif SERVICES[service].stores_data:
                 offsets_s.append(self._offset.offset_s)
         return max(offsets_s)
 

@@ -135,6 +135,7 @@ class Controller:
         has_public_ports: bool = False,
         claims_ports: bool = False,
         source: str | None = None,
+        moves_server_clocks: bool = True,
     ) -> str:
         """Creates the test cluster's data directory, reserves its ports, and returns the directory's path.
 
@@ -143,6 +144,7 @@ class Controller:
         With `has_public_ports`, the standard ports listen on all interfaces of this container.
         With `claims_ports`, the parent answers a PortTakenError by starting again in a private network.
         `source` names a snapshot or a backup, whose data replaces the seed steps.
+        `moves_server_clocks` is the default of the `clock_setting` of each external server.
         """
         host = host or layout.HOST
         require_safe_host(host, insecure=insecure, secure=bool(secure))
@@ -203,6 +205,8 @@ class Controller:
         for service in state.services:
             for setting in SERVICES[service].test_settings:
                 state.settings.setdefault(service, {}).setdefault(setting, True)
+            if external := SERVICES[service].external:
+                state.settings.setdefault(service, {}).setdefault(external.clock_setting, moves_server_clocks)
         reject_other_servers(self._project, self._directory, state, self._cleanup if claims_ports else None)
         avoided = chosen_numbers(options.ports)
         if self._project is not None:
@@ -348,6 +352,8 @@ class Controller:
 
     def advance_clock(self, duration: float | str) -> dict[str, list[str]]:
         result = clock.advance(str(self._directory.root), clock.parse_seconds(duration))
+        for sentence in result.describe_real_time():
+            print_error(f"warning: {sentence}")
         return {"pending": list(result.pending), "capped": list(result.capped)}
 
     def _flush_requests(self) -> None:

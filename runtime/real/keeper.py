@@ -52,23 +52,21 @@ class Keeper:
         self.temporary_directory = ""
         """A private directory with a short path, which is removed when the keeper exits."""
         self._on_output = on_output
-        self._directory_descriptors: dict[str, int] = {}
+        self._shared_descriptors: dict[str, int] = {}
         self._resources = ExitStack()
         self._process: asyncio.subprocess.Process | None = None
         self._idle = asyncio.Event()
         self._exit_code: int | None = None
         """The last exit code that the keeper reported; it reports 0 when it starts. None if it is not running."""
 
-    async def start(self, lock_file: str, directories: Sequence[str]) -> None:
+    async def start(self, lock_file: str, shared_paths: Sequence[str]) -> None:
         """Starts the keeper, which locks `lock_file` until all commands have ended. Raises OSError.
 
-        `path` makes the `directories` accessible to commands, even if their parents are not.
+        `path` makes the directories and files in `shared_paths` accessible to commands, even if their parents are not.
         """
         lock = self._open(lock_file, os.O_RDONLY | os.O_CREAT)
         await _acquire(lock, lock_file)
-        self._directory_descriptors = {
-            directory: self._open(directory, os.O_RDONLY | os.O_DIRECTORY) for directory in directories
-        }
+        self._shared_descriptors = {path: self._open(path, os.O_RDONLY) for path in shared_paths}
         parent = tempfile.gettempdir()
         is_usable = len(os.fsencode(parent)) <= TEMPORARY_PARENT_BYTES_MAX and self.account.uid == os.geteuid()
         if not is_usable:
@@ -85,19 +83,19 @@ class Keeper:
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            pass_fds=[lock, *self._directory_descriptors.values()],
+            pass_fds=[lock, *self._shared_descriptors.values()],
             cwd="/",
             env={name: value for name, value in os.environ.items() if name == "LD_LIBRARY_PATH"},
         )
         self._readers = asyncio.gather(self._read_exit_codes(self._process), self._read_output(self._process))
         await self.wait()
 
-    def path(self, directory: str) -> str:
-        """Returns the path by which commands reach one of the shared directories. It differs for each keeper."""
+    def path(self, shared_path: str) -> str:
+        """Returns the path by which commands reach a shared directory or file. It differs for each keeper."""
         assert self._process is not None
         if not os.path.isdir("/proc/self/fd"):
-            return directory
-        return f"/proc/{self._process.pid}/fd/{self._directory_descriptors[directory]}"
+            return shared_path
+        return f"/proc/{self._process.pid}/fd/{self._shared_descriptors[shared_path]}"
 
     def spawn(
         self,

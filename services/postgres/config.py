@@ -103,6 +103,8 @@ class PostgresSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Server parameters, each as name=value. If a value contains `,name=`, write the list as a JSON array."""
     initdb_options: tuple[str, ...] = ()
     """Further options of `initdb`, such as --locale=C. They apply only to a new cluster."""
+    follows_clock: bool = False
+    """Whether `orrery clock advance` moves `now()`. `orrery run` and the fixtures turn it on by default."""
 
     def __post_init__(self) -> None:
         for name in self.parameter_values:

@@ -17,6 +17,7 @@ from services.postgres.replication.patroni import PatroniServer
 from services.postgres.routing import Routing
 from services.postgres.savepoints.server import NoSavepoints, ServerSavepoints
 from services.postgres.server.base_backup import BaseBackupService
+from services.postgres.server.clock import ServerClock
 from services.postgres.server.instance import Instance
 from services.postgres.server.standalone import StandaloneServer
 
@@ -37,6 +38,7 @@ class PostgresService(Service[PostgresConfig]):
         if len(config.postgres.members) > 1:
             self.server = PatroniServer(process, config, self.instance, self.routing)
             self.savepoints = NoSavepoints()
+        self._clock = ServerClock(process, self.instance)
         self._observer: asyncio.Task[None] | None = None
         self._api = PostgresApi(config, self.routing, self.instance)
         port = process.grpc_port(config.postgres.api_listen, [postgres_pb2.DESCRIPTOR])
@@ -48,6 +50,7 @@ class PostgresService(Service[PostgresConfig]):
     async def open(self) -> None:
         # A single server replays its WAL before `start_tasks`.
         self._observer = asyncio.create_task(self.instance.progress.observe_replay(lambda: self.checks()[0].ok))
+        await self._clock.open()
         await self.server.start()
         await self._backups.load_last_backup_time()
         *ports, peer = build_ports(self.process, self.config.postgres, self.routing, self.instance)
@@ -78,4 +81,5 @@ class PostgresService(Service[PostgresConfig]):
     async def close(self) -> None:
         if self._observer is not None:
             self._observer.cancel()
+        self._clock.close()
         await self.instance.keeper.close()
