@@ -11,6 +11,7 @@ from orrery.init.draft import ProjectDraft, to_template, to_templates
 from orrery.init.hosts import add_host_names
 from orrery.init.override_command import write_override
 from orrery.init.plan import make_plan
+from orrery.init.recipes import recipe_lines
 from orrery.init.report import report_lines
 from orrery.project.file import parse_project, validate_resources
 from plugin.errors import OperatorError
@@ -95,6 +96,8 @@ def run(compose_files: list[str], override: bool, prints: bool) -> int:
     except FileExistsError as error:
         raise OperatorError(f"{PROJECT_FILE} already exists") from error
     print(f"Wrote {PROJECT_FILE}. Run your tests with `orrery run -- COMMAND`, or start the cluster with `orrery up`.")
+    for line in recipe_lines(Path.cwd()):
+        print(line)
     if report:
         print(f"\n{report}")
     return 0
