@@ -180,9 +180,9 @@ class ExternalSpec:
     reads_can_write: bool
     """Whether a request that the log shows as a read can change data, as a SELECT that calls a function can."""
     django_vendor: str
-    """The `vendor` of Django's connections to the server, which the test fixtures close after a reset."""
+    """The `vendor` of Django's connections to the server, which the test fixtures close when a reset restarts it."""
     python_drivers: tuple[str, ...]
-    """Parts of the module names of the drivers whose connections SQLAlchemy must replace after a reset."""
+    """Parts of the module names of the drivers whose connections SQLAlchemy must then replace."""
     failure_pattern: str
     """A regular expression for the words of its drivers and of ORMs for a failed connection or transaction."""
     error_messages: Mapping[str, str]

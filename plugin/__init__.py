@@ -18,7 +18,7 @@ The command finds these optional modules of `services/NAME/operations/` through 
     restore.py        keys to delete      plugin.backup.system_keys
     restore_check.py  RESTORE_CHECK       plugin.chaos.restore_check
     resources.py      validate, connect   plugin.resources
-    template.py       save_template       orrery.testing.template
+    template.py       save_template       orrery.snapshots.checkpoints
     restart.py        leader-only data    orrery.maintenance.rolling
     state.py          read_state          plugin.state
     grants.py         GRANT_RULES         plugin.grants

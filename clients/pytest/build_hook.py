@@ -13,6 +13,7 @@ SHARED_FILES = (
     "cluster.py",
     "command.py",
     "connections.py",
+    "django_classes.py",
     "fault.py",
     "mail.py",
     "namespaces.py",

@@ -6,7 +6,8 @@ Messages are lines of JSON. The plugin sends these events, and waits for a respo
     collected*     the tests are known. The response names the tests to run, and whether to fork for them.
     test-start     a test's setup starts, in the process `pid`.
     describe*      in a fork, Orrery's fixtures need the cluster's variables and addresses.
-    reset*         in a fork, `clean_orrery` needs the starting state.
+    controller*    in a fork, they send an operation to the cluster's controller, such as a reset.
+    read-log*      the test is about to end nodes, or has started some.
     time-limit     pytest-timeout has a limit for the test, or the test asserts one.
     body-start*    the fixtures are ready. Rules take effect. The response can ask for an experiment with one call.
     experiment*    a step of that experiment; see `orrery.explore.interruptions.experiment`.

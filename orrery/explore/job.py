@@ -65,8 +65,6 @@ class Job:
         process = self._fork_parent if forks else self.start_pytest(target.command)
         try:
             has_test = process is not None and target.name in process.tests
-            if has_test and forks:
-                self.cluster.start_recording("")  # The log shows whether `clean_orrery` needs another reset.
             yield process if has_test else None
         finally:
             if process is not None and not forks:

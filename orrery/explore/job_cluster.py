@@ -1,6 +1,5 @@
 """The temporary cluster of one job, with its request log and its rule."""
 
-import math
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
@@ -63,7 +62,7 @@ class JobCluster:
         self._rule_id = ""
         """The ID under which the nodes have accepted `_rule`, or empty if no rule is in effect."""
         self._record_from_wall_s = 0.0
-        """The time before which requests are ignored. It is infinite while all requests are ignored."""
+        """The time before which requests are ignored."""
         self._last_read_s = 0.0
         self.advance_at_hit_s = 0.0
         """The time by which `poll` advances the clock when the rule has a hit. It is 0 after that advance."""
@@ -95,25 +94,10 @@ class JobCluster:
         """Restores the starting state, unless nothing has run since the last call of `start`."""
         if not self._is_fresh:
             self.request("discard_session_data", {})
-            self._reset()
+            self._log.seek(0)
+            self._log.truncate()
+            self.request("reset", {})
         self._is_fresh = False
-
-    def reset_for_fixture(self, *, may_be_used: bool) -> None:
-        """Resets the cluster, and keeps the data of the run's session fixtures.
-
-        Without `may_be_used`, it does nothing if all nodes respond and have logged no request since `start_recording`.
-        """
-        if not may_be_used:
-            with suppress(Unreachable):
-                may_be_idle = bool(self._nodes) and not self._entries
-                if may_be_idle and not any(node.read(_LEASE) for node in self._nodes):
-                    return
-        self._reset()
-
-    def _reset(self) -> None:
-        self._log.seek(0)
-        self._log.truncate()
-        self.request("reset", {})
 
     def request(self, operation: str, arguments: Mapping[str, object]) -> object:
         """Sends a request to the cluster's controller, and returns its result."""
@@ -158,20 +142,20 @@ class JobCluster:
     def poll(self) -> None:
         """Reads the logs from time to time, so that the nodes overwrite no entries."""
         if time.monotonic() - self._last_read_s > READ_INTERVAL_S:
-            self._read()
+            self.read_log()
         if self.advance_at_hit_s and self._rule_id:
             self._advance_after_hit()
 
-    def read_log(self, *, ignores_requests: bool) -> None:
-        """Reads the logs before nodes exit, and makes new nodes record.
-
-        With `ignores_requests`, the requests until the next call are not the test's, such as those of `[create]`.
-        """
-        if self._record_from_wall_s == math.inf:
-            self._record_from_wall_s = time.time()
-        self._read()
-        if ignores_requests:
-            self._record_from_wall_s = math.inf
+    def read_log(self) -> None:
+        """Reads the logs before nodes exit, and makes new nodes record."""
+        for node in self._nodes:
+            with suppress(Unreachable):
+                for entry in node.read(_LEASE):
+                    has_room = len(self._entries) < REQUESTS_MAX
+                    if entry.time >= self._record_from_wall_s and (entry.fault or has_room):
+                        self._entries.append(entry)
+                self.has_lost_requests |= node.overwritten > 0
+        self._last_read_s = time.monotonic()
 
     def stop_recording(self) -> tuple[list[LogEntry], int]:
         """Ends the rule and its delays. Returns the requests in the order of their arrival, and the rule's hits.
@@ -180,11 +164,11 @@ class JobCluster:
         """
         statuses = FaultClient(self._nodes).clear().rules if self._rule_id else []
         hits = sum(status.hits for status in statuses if status.id == self._rule_id)
-        self._read()
+        self.read_log()
         deadline_s = time.monotonic() + FAULTED_ENTRY_S_MAX
         while hits and not self._find_faulted(self._entries) and time.monotonic() < deadline_s:
             time.sleep(0.01)
-            self._read()
+            self.read_log()
         entries = sorted(self._entries, key=lambda entry: entry.time)
         faulted = self._find_faulted(entries)
         if faulted or not hits:  # The log may lack the resource that the rule has matched.
@@ -252,16 +236,6 @@ class JobCluster:
             return candidates
         # The rule starts at its nth match, so earlier faults come from other rules.
         return {position for position in candidates if position >= nth_position}
-
-    def _read(self) -> None:
-        for node in self._nodes:
-            with suppress(Unreachable):
-                for entry in node.read(_LEASE):
-                    has_room = len(self._entries) < REQUESTS_MAX
-                    if entry.time >= self._record_from_wall_s and (entry.fault or has_room):
-                        self._entries.append(entry)
-                self.has_lost_requests |= node.overwritten > 0
-        self._last_read_s = time.monotonic()
 
     def _with_log(self, error: OperatorError) -> OperatorError:
         self._log.seek(0)

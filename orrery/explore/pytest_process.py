@@ -223,14 +223,11 @@ class PytestProcess:
                 self._may_signal = self._process.has_descendant(self._test_pid)
             case "describe":
                 self._respond(description=self._cluster.describe(message["environment"]))
-            case "reset":
-                self._cluster.reset_for_fixture(may_be_used=message["may_be_used"])
-                self._respond(ok=True)
             case "controller":
                 self._respond(result=self._cluster.request(message["operation"], message["arguments"]))
             case "read-log":
                 if is_recording:
-                    self._cluster.read_log(ignores_requests=message["ignores_requests"])
+                    self._cluster.read_log()
                 self._respond(ok=True)
             case "time-limit":
                 run.limits_duration = True

@@ -82,8 +82,8 @@ class Cluster:
         self._command: list[str] = []
         self._unset: list[str] = []
         """The patterns of the inherited variables that would send a client elsewhere."""
-        self._python_drivers: list[str] = []
-        self._django_vendors: list[str] = []
+        self._databases: dict[str, dict[str, Any]] = {}
+        """The `drivers` and Django's `vendor` of each service that runs a database server."""
         self._controller: subprocess.Popen[bytes] | None = None
         """The process that receives the requests. None while the cluster is stopped or its attachment is deferred."""
         self._prepared_controller: subprocess.Popen[bytes] | None = None
@@ -92,9 +92,7 @@ class Cluster:
         """Whether the prepared controller has created the cluster, and has yet to start it."""
         self._deferred_environment: dict[str, str] | None = None
         """The environment of the controller that the first request starts, after `_attach_lazily`."""
-        self._has_been_called = False
-        """Whether a method has sent a request since the start."""
-        self._read_log: Callable[[bool], None] = lambda _: None
+        self._read_log: Callable[[], None] = lambda: None
         """Under `orrery explore`, the plugin's `read_log`. A node loses its request log when it exits."""
         self._owner_pid = 0
         """The process that may close the cluster, or 0 before the start."""
@@ -133,7 +131,6 @@ class Cluster:
             self.close()
             raise
         self._set_description(description)
-        self._has_been_called = False
         return self
 
     def _reserve(self) -> str:
@@ -206,8 +203,7 @@ class Cluster:
         self.env = description["env"]
         self.endpoints = description["endpoints"]
         self._unset = description["unset"]
-        self._python_drivers = description["python_drivers"]
-        self._django_vendors = description["django_vendors"]
+        self._databases = description["databases"]
         if self._attached_dir:
             self.env["ORRERY_DATA_DIR"] = self.data_dir
 
@@ -245,17 +241,17 @@ class Cluster:
 
     def kill(self, *nodes: str) -> None:
         """Kills nodes with SIGKILL. With the small profile, all nodes share one process."""
-        self._read_log(False)
+        self._read_log()
         self._request("kill", nodes=nodes)
 
     def start(self, *nodes: str) -> None:
         """Starts killed nodes with their data, and waits until they are ready."""
         self._request("start", nodes=nodes)
-        self._read_log(False)
+        self._read_log()
 
     def pause(self, *nodes: str) -> None:
         """Freezes nodes with SIGSTOP. Their connections stay open, and they do not respond."""
-        self._read_log(False)
+        self._read_log()
         self._request("pause", nodes=nodes)
 
     def resume(self, *nodes: str) -> None:
@@ -289,24 +285,26 @@ class Cluster:
     def heal(self) -> None:
         """Ends partitions and fault rules, resumes paused nodes, starts killed ones, and waits until all are ready."""
         self._request("heal")
-        self._read_log(False)
+        self._read_log()
 
     def reset(self, *, keep: str | Sequence[str] = ()) -> None:
-        """Deletes all data, ends all faults, and applies the project's `[create]` again.
+        """Ends all faults, and restores the data that the cluster had after the project's `[create]`.
 
         The services in `keep`, and those that they depend on, keep their data. Under the pytest plugin, the data of
-        session fixtures is restored. Addresses and credentials stay the same; connections are closed.
+        session fixtures is restored. Addresses and credentials stay the same. See docs/testing.md for connections.
         """
-        self._read_log(True)
-        try:
-            self._request("reset", keep=keep if isinstance(keep, str) else ",".join(keep))
-        finally:
-            self._read_log(False)
-        self._after_reset()
+        self._read_log()
+        restarted = self._request("reset", keep=keep if isinstance(keep, str) else ",".join(keep))
+        self._read_log()
+        self._discard_connections(restarted)
 
-    def _after_reset(self) -> None:
-        if self._django_vendors:
-            discard_database_connections(self._python_drivers, self._django_vendors)
+    def _discard_connections(self, restarted: Sequence[str]) -> None:
+        for service, database in self._databases.items():
+            if service in restarted:
+                discard_database_connections(database["drivers"], database["vendor"])
+
+    def _django_vendors(self) -> list[str]:
+        return [database["vendor"] for database in self._databases.values()]
 
     def leader(self, service: str) -> str:
         """Returns the node that leads a replicated service, and waits for an election if necessary.
@@ -329,13 +327,11 @@ class Cluster:
         __tracebackhide__ = True
         from orrery.testing.mail import wait_for_mail
 
-        self._has_been_called = True
         return wait_for_mail(self.env, to, subject, query, timeout)
 
     def _request(self, operation: str, **arguments: object) -> Any:
         __tracebackhide__ = True
         with self._lock:
-            self._has_been_called = True
             if self._deferred_environment is not None:
                 if self._controller is None:
                     self._start_controller(self._deferred_environment)

@@ -1,4 +1,4 @@
-"""Makes SQLAlchemy and Django replace the database connections that a reset has closed.
+"""Makes SQLAlchemy and Django replace the database connections that a reset has closed by restarting their server.
 
 By default, neither checks a connection before it is used. Libraries that the application has not imported are skipped.
 This module is also part of the package in clients/pytest, so it must run on Python 3.8.
@@ -18,7 +18,7 @@ class _PoolListener:
 
     resets = 0
     drivers: frozenset[str] = frozenset()
-    """The drivers of all servers that have been reset."""
+    """The drivers of all servers that have been restarted."""
 
     def on_connect(self, connection: object, record: Any) -> None:
         record.info[_RESETS_KEY] = self.resets
@@ -33,8 +33,8 @@ class _PoolListener:
 _listener = _PoolListener()
 
 
-def discard_database_connections(drivers: Collection[str], vendors: Collection[str]) -> None:
-    """Discards the connections that were opened before now. The arguments come from each `ExternalSpec`."""
+def discard_database_connections(drivers: Collection[str], vendor: str) -> None:
+    """Discards the connections that were opened before now. The arguments come from an `ExternalSpec`."""
     if sqlalchemy := sys.modules.get("sqlalchemy"):
         if not _listener.resets:
             sqlalchemy.event.listen(sqlalchemy.pool.Pool, "connect", _listener.on_connect)
@@ -44,15 +44,7 @@ def discard_database_connections(drivers: Collection[str], vendors: Collection[s
     django = sys.modules.get("django.db")
     if django is not None and sys.modules["django.conf"].settings.configured:
         for connection in django.connections.all():
-            if connection.vendor in vendors:
+            if connection.vendor == vendor:
                 connection.close()
                 if getattr(connection, "pool", None):
                     connection.close_pool()
-
-
-def is_django_database_test(test_class: Any, vendors: Collection[str]) -> bool:
-    """Returns whether the `setUpClass` of a class can leave a transaction or fixtures in a database of `vendors`."""
-    django = sys.modules.get("django.test")
-    if django is None or test_class is None or not issubclass(test_class, django.TransactionTestCase):
-        return False
-    return any(connection.vendor in vendors for connection in sys.modules["django.db"].connections.all())

@@ -49,11 +49,16 @@ from orrery.supervision.supervisor import KILL_S_MAX, POLL_S, READY_S_MAX, Super
 from orrery.testing.command import RUN_MARKER, run_data_dir
 from orrery.testing.owned_rules import OwnedRules
 from orrery.testing.session_data import SessionData, with_stored_dependencies
-from orrery.testing.starting_state import needs_new_processes, restore_secret_files, save_starting_state
+from orrery.testing.starting_state import (
+    needs_new_processes,
+    restore_secret_files,
+    save_starting_state,
+    with_starting_members,
+)
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
 from plugin.local.liveness import process_start_time
-from plugin.local.nodes import cluster_nodes, resolve_node
+from plugin.local.nodes import cluster_nodes, resolve_node, shared_ports
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.platform import disable_fsync
 from runtime.real import command_processes
@@ -286,7 +291,7 @@ class Controller:
         command_processes.protect_this_process(self._directory.processes_dir)
         self._timeout_s = timeout_s
         self._supervisor = Supervisor(self._directory, timeout_s)
-        self._initial = self._directory.require_state()
+        self._initial = with_starting_members(self._directory, self._directory.require_state())
         self._project = project_of_cluster(self._directory)
         self._rules = OwnedRules(self._directory)
         self._session_data = SessionData(self._directory)
@@ -308,13 +313,15 @@ class Controller:
         if "AWS_ACCESS_KEY_ID" in variables:
             variables |= aws_isolation(self._directory.root, variables)
         environment = Environment(self._directory, state, self._project, variables)
-        servers = [server for name in state.services if (server := SERVICES[name].external)]
+        databases = {}
+        for name in state.services:
+            if server := SERVICES[name].external:
+                databases[name] = {"drivers": server.python_drivers, "vendor": server.django_vendor}
         return {
             "env": environment.values,
             "endpoints": {node.name: node.endpoints for node in cluster_nodes(state)},
             "unset": [*environment.patterns, *environment.removed],
-            "python_drivers": [driver for server in servers for driver in server.python_drivers],
-            "django_vendors": [server.django_vendor for server in servers],
+            "databases": databases,
         }
 
     def prepare_command(self) -> dict[str, str]:
@@ -398,13 +405,29 @@ class Controller:
             self._start_all(state)
 
     def record_requests(self) -> None:
-        self._session_data.record_from_start()
+        self._session_data.record()
 
-    def begin_session_fixture(self, is_unused: bool) -> None:
-        self._session_data.begin_fixture(is_unused=is_unused)
+    def begin_session_fixture(self) -> None:
+        self._session_data.begin_fixture()
 
-    def end_session_fixture(self) -> bool:
-        return self._session_data.end_fixture()
+    def end_session_fixture(self) -> None:
+        self._session_data.end_fixture()
+
+    def save_class_data(self) -> None:
+        self._session_data.save_class()
+
+    def discard_class_data(self) -> None:
+        self._session_data.class_services = []
+
+    def restored_ports(self, keep: str) -> list[int]:
+        """Returns the ports of the services that `reset` restores."""
+        kept = self._services_to_keep(keep)
+        ports: list[int] = []
+        for node in cluster_nodes(self._initial):
+            if node.service.name not in kept:
+                ports += node.ports.values()
+                ports += shared_ports(self._initial, node).values()
+        return ports
 
     def discard_session_data(self) -> None:
         self._session_data.discard()
@@ -437,14 +460,8 @@ class Controller:
             shutil.rmtree(self._directory.data_path(name), ignore_errors=True)
         for name in current.nodes:
             self._directory.partition_rules_path(name).unlink(missing_ok=True)
-        # A node that was added before `attach` becomes an initial member.
         self._initial = replace(
-            self._initial,
-            member_ids={},
-            left=[],
-            cuts=[],
-            console_pid=current.console_pid,
-            console_start=current.console_start,
+            self._initial, cuts=[], console_pid=current.console_pid, console_start=current.console_start
         )
         return self._initial
 

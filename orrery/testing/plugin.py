@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from orrery.testing.cluster import Cluster
     from orrery.testing.session_fixtures import SessionFixtures
 
-_IS_FRESH = pytest.StashKey[bool]()
-"""The pytest stash key for whether the cluster is unused since its start, so that it needs no reset."""
 _HAS_HAD_RESET = pytest.StashKey[bool]()
 """The pytest stash key for whether the current test has had its reset."""
 _STARTED = pytest.StashKey["tuple[Cluster, dict[str, Any]]"]()
@@ -146,7 +144,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     plugin = SessionFixtures(
         lambda: _running_cluster(session, has_options=has_options),
         _takes_reset,
-        lambda cluster: _reset_if_used(cluster, session),
+        partial(_reset, session.config),
         partial(_request_controller, session.config),
     )
     session.stash[_SESSION_FIXTURES] = plugin
@@ -198,8 +196,6 @@ def orrery_options() -> dict[str, Any]:
 @pytest.fixture(scope="session")
 def orrery_cluster(orrery_options: dict[str, Any], request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """A temporary Orrery cluster for the session; each pytest-xdist worker has its own."""
-    from orrery.testing.command import run_data_dir
-
     autostarted = request.config.stash.get(_AUTOSTARTED, None)
     if autostarted and orrery_options:
         raise _failure("orrery: orrery_autostart starts the cluster before orrery_options is read; use orrery.toml")
@@ -208,12 +204,8 @@ def orrery_cluster(orrery_options: dict[str, Any], request: pytest.FixtureReques
         running = autostarted or request.config.stash.get(_ATTACHED, None)
     cluster = running or _start_cluster(request.config, orrery_options, _failure)
     request.session.stash[_STARTED] = cluster, orrery_options
-    # Imports and earlier tests may have used a cluster that was already running.
-    is_fresh = not autostarted and cluster.data_dir != run_data_dir()
-    request.session.stash[_IS_FRESH] = is_fresh
-    if is_fresh and _SESSION_FIXTURES in request.session.stash:
-        request.session.stash[_SESSION_FIXTURES].on_starting_state()
     yield cluster
+    del request.session.stash[_STARTED]
     if not running:
         cluster.close()
 
@@ -269,44 +261,36 @@ def _is_own_fixture(item: pytest.Item, name: str) -> bool:
 
 
 def _prepare_test(cluster: Cluster, request: pytest.FixtureRequest) -> None:
-    from orrery.testing.connections import is_django_database_test
+    from orrery.testing.django_classes import uses_database_of
 
-    session = request.session
-    if session.stash.get(_HAS_HAD_RESET, False):
+    stash = request.session.stash
+    if stash.get(_HAS_HAD_RESET, False):
         return
-    # A reset would end the transaction in which Django keeps the data of a test class.
-    repeats_class_setup = is_django_database_test(request.cls, cluster._django_vendors)
+    stash[_HAS_HAD_RESET] = True
+    # A reset deletes the data of a Django class unless that data is saved.
+    repeats_class_setup = uses_database_of(request.cls, cluster._django_vendors())
+    fixtures = stash.get(_SESSION_FIXTURES, None)
+    if fixtures is not None and fixtures.cluster is cluster:
+        fixtures.has_had_reset = True
+        if request.cls is not None and request.cls is fixtures.saved_class:
+            if fixtures.restore_class_data():
+                return
+            repeats_class_setup = True
     if repeats_class_setup:
         request.cls.tearDownClass()
         request.cls.doClassCleanups()
-    _reset_if_used(cluster, session)
-    session.stash[_HAS_HAD_RESET] = True
+    _reset(request.config, cluster)
     if repeats_class_setup:
-        if _SESSION_FIXTURES in session.stash:
-            session.stash[_SESSION_FIXTURES].before_use()
         request.cls.setUpClass()
 
 
-def _reset_if_used(cluster: Cluster, session: pytest.Session) -> None:
-    stash = session.stash
-    config = session.config
-    if stash.get(_IS_FRESH, False) or stash.get(_HAS_HAD_RESET, False):
-        return
-    started, _ = stash.get(_STARTED, (None, None))
-    autostarted = config.stash.get(_AUTOSTARTED, None)
-    attached = config.stash.get(_ATTACHED, None)
-    is_session_cluster = cluster in (started, autostarted, attached)
+def _reset(config: pytest.Config, cluster: Cluster) -> None:
     keep = config.getini("orrery_keep")
-    explorer = _explorer_of(config, cluster.data_dir) if is_session_cluster else None
-    # After a call, the cluster's own controller may hold fault rules, so that controller must perform the reset.
-    needs_own_controller = cluster._has_been_called or keep
-    if explorer is not None and not needs_own_controller:
-        explorer.reset_cluster()
-        cluster._after_reset()
-    else:
+    explorer = _explorer_of(config, cluster.data_dir)
+    if explorer is None:
         cluster.reset(keep=keep)
-    if is_session_cluster and _SESSION_FIXTURES in stash:
-        stash[_SESSION_FIXTURES].on_starting_state()
+    else:
+        cluster._discard_connections(explorer.request_controller("reset", keep=",".join(keep)))
 
 
 def _request_controller(config: pytest.Config, cluster: Cluster, operation: str, **arguments: object) -> Any:
@@ -344,15 +328,6 @@ def _module_of(definition: pytest.FixtureDef[Any]) -> str:
     return str(getattr(definition.func, "__module__", ""))
 
 
-@pytest.hookimpl(hookwrapper=True)
-def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest) -> Iterator[None]:
-    """Marks the cluster as no longer fresh after an application's fixture that may have used it."""
-    yield
-    is_foreign = not _module_of(fixturedef).startswith((__name__, "_pytest."))
-    if is_foreign and {"orrery_cluster", "request"}.intersection(fixturedef.argnames):
-        request.session.stash[_IS_FRESH] = False
-
-
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
     """Fails a test whose `orrery_options` have no effect because pytest has reused the session's cluster."""
@@ -369,8 +344,7 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 
 
 def pytest_runtest_teardown(item: pytest.Item) -> None:
-    """Records that a test may have used the cluster, even if it did not request the `clean_orrery` fixture."""
-    item.session.stash[_IS_FRESH] = False
+    """Lets the next test have its reset."""
     item.session.stash[_HAS_HAD_RESET] = False
 
 

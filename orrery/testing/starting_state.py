@@ -1,15 +1,17 @@
 """The state to which a reset returns a temporary cluster: its checkpoint, its members, and the files that it reads."""
 
 import glob
+import json
 import shutil
 from collections.abc import Collection
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES
 from orrery.snapshots.checkpoints import checkpoint_path, save_checkpoint
 from orrery.snapshots.store import START, name_start_checkpoint
-from plugin.local.state import ClusterDirectory, ClusterState
+from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 
 
 def save_starting_state(directory: ClusterDirectory, state: ClusterState) -> None:
@@ -21,7 +23,17 @@ def save_starting_state(directory: ClusterDirectory, state: ClusterState) -> Non
     for name in _secret_files(state.services):
         with suppress(FileNotFoundError):
             shutil.copy(directory.secrets / name, saved / name)
+    members = {name: node.service for name, node in state.nodes.items()}
+    _saved_members(directory).write_text(json.dumps(members))
     name_start_checkpoint(directory)
+
+
+def with_starting_members(directory: ClusterDirectory, state: ClusterState) -> ClusterState:
+    """Returns the state with the members that the checkpoint's Raft groups have. Services that are newer stay."""
+    members = json.loads(_saved_members(directory).read_text())
+    nodes = {name: state.nodes.get(name) or NodeState(service) for name, service in members.items()}
+    nodes |= {name: node for name, node in state.nodes.items() if node.service not in members.values()}
+    return replace(state, nodes=nodes)
 
 
 def restore_secret_files(directory: ClusterDirectory, services: Collection[str]) -> None:
@@ -50,6 +62,10 @@ def needs_new_processes(directory: ClusterDirectory, initial: ClusterState, curr
 
 def _saved_secrets(directory: ClusterDirectory) -> Path:
     return checkpoint_path(directory, START) / "secrets"
+
+
+def _saved_members(directory: ClusterDirectory) -> Path:
+    return checkpoint_path(directory, START) / "members.json"
 
 
 def _secret_files(services: Collection[str]) -> list[str]:

@@ -38,27 +38,71 @@ DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": os.e
 INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]
 """
 DJANGO_TESTS = """
-import pytest
+import os, psycopg, pytest, redis
 from django.contrib.auth.models import Group
+from django.db import connection, transaction
 from django.test import TestCase, TransactionTestCase
+cache = redis.Redis.from_url(os.environ["REDIS_URL"])
+setups = []
 def test_before_the_database_exists(clean_orrery): pass
 def test_without_reset(db): assert Group.objects.count() == 0
 @pytest.mark.parametrize("attempt", range(2))
 def test_with_reset(db, clean_orrery, attempt): assert Group.objects.create(name="staff").id == 1
-@pytest.mark.usefixtures("clean_orrery")
-class TestClassData(TestCase):
+class ClassData:
+    @pytest.fixture(autouse=True)
+    def _cluster(self, clean_orrery): self.cluster = clean_orrery
     @classmethod
-    def setUpTestData(cls): cls.group = Group.objects.create(name="staff")
-    def test_first(self): assert Group.objects.get() == self.group and Group.objects.create(name="new").id == 2
-    test_second = test_first
+    def setUpTestData(cls):
+        setups.append(cls.__name__)
+        cls.group = Group.objects.create(name="staff")
+        transaction.on_commit(lambda: setups.append("callback"))
+        assert cache.incrby("visits", 10) == 10
+    def check(self):
+        assert Group.objects.get() == self.group and Group.objects.create(name="new").id == 2
+        assert cache.incr("visits") == 11
+        with psycopg.connect(dbname=connection.settings_dict["NAME"]) as other:
+            other.execute("INSERT INTO auth_group (name) VALUES ('from another connection')")
+class TestClassData(ClassData, TestCase):
+    test_1 = ClassData.check
+    def test_2_changes_the_schema(self):
+        self.check()
+        with psycopg.connect() as other: other.execute("CREATE TABLE extra ()")
+    test_3 = ClassData.check
+    def test_4(self): assert setups == ["TestClassData"]
+@pytest.fixture(scope="session")
+def late(): cache.set("late", 1)
+class TestLateSessionFixture(ClassData, TestCase):
+    test_first = ClassData.check
+    @pytest.mark.usefixtures("late")
+    def test_second(self): self.check()
+@pytest.mark.usefixtures("clean_orrery")
+class TestLastRows(TestCase):
+    @classmethod
+    def setUpTestData(cls): Group.objects.create(name="staff")
+    def test_it(self): assert cache.keys() == [b"late"]
+class TestWithoutReset(TestCase):
+    def test_it(self): assert not Group.objects.exists()
 @pytest.mark.usefixtures("clean_orrery")
 class TestFixtureFile(TransactionTestCase):
     fixtures = ["groups.json"]
-    def test_it(self): assert Group.objects.get().name == "staff"
+    def test_first(self): assert Group.objects.get().name == "staff"
+    def test_second(self): self.test_first()
+@pytest.mark.usefixtures("clean_orrery")
+class TestTransactions(TransactionTestCase):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        setups.append(cls.__name__)
+        cache.set("visits", 10)
+    def test_first(self):
+        assert (Group.objects.create(name="staff").id, cache.incr("visits")) == (1, 11)
+        assert setups.count("TestTransactions") == 1
+    def test_second(self): self.test_first()
 """
 SQLALCHEMY_TESTS = """
 import pytest, sqlalchemy
 engine = sqlalchemy.create_engine("postgresql+psycopg://")
+backends = set()
 @pytest.fixture(scope="session")
 def schema():
     with engine.begin() as connection:
@@ -67,6 +111,9 @@ def schema():
 def test_it(schema, clean_orrery, attempt):
     with engine.begin() as connection:
         assert connection.exec_driver_sql("INSERT INTO t DEFAULT VALUES RETURNING id").scalar() == 1
+        backends.add(connection.exec_driver_sql("SELECT pg_backend_pid()").scalar())
+        assert len(backends) == [1, 1, 2][attempt]
+        if attempt == 1: connection.exec_driver_sql("DROP TABLE t")
 """
 
 pytestmark = [pytest.mark.skipif(not shutil.which("git"), reason="git not found"), pytest.mark.timeout(900)]
@@ -142,7 +189,8 @@ def test_pytest_djangos_database_and_a_default_pool_of_sqlalchemy_survive_a_rese
         find_installation()
     except ValueError as error:
         pytest.skip(str(error))
-    python = create_environment(tmp_path / "venv", wheel, "django", "pytest-django", "sqlalchemy", "psycopg[binary]")
+    packages = ("django", "pytest-django", "sqlalchemy", "psycopg[binary]", "redis")
+    python = create_environment(tmp_path / "venv", wheel, *packages)
     (tmp_path / "orrery.toml").write_text('services = ["postgres", "redis"]')
     (tmp_path / "settings.py").write_text(DJANGO_SETTINGS)
     (tmp_path / "groups.json").write_text('[{"model": "auth.group", "fields": {"name": "staff"}}]')
@@ -150,7 +198,7 @@ def test_pytest_djangos_database_and_a_default_pool_of_sqlalchemy_survive_a_rese
     (tmp_path / "test_sqlalchemy.py").write_text(SQLALCHEMY_TESTS)
     orrery = Path(sys.executable).with_name("orrery")
     command = (orrery, "run", "--", python, "-m", "pytest", "-q", "--ds=settings")
-    assert "10 passed" in run(*command, cwd=tmp_path, ORRERY_COMMAND=str(orrery))
+    assert "19 passed" in run(*command, cwd=tmp_path, ORRERY_COMMAND=str(orrery))
 
 
 @pytest.mark.rotating

@@ -146,8 +146,6 @@ class Exploring(_Session):
         self.data_dir = data_dir
         self._body_pid = 0
         """The process in which a test's body is running, or 0."""
-        self._may_have_used_cluster = False
-        """Whether the application has run since the fork. The request log does not show every change of the cluster."""
         self.served_data_dir: str | None = None
         """The directory of the cluster that `orrery.testing.plugin` uses through this object. None outside a fork."""
         self._collection_errors: list[str] = []
@@ -158,21 +156,13 @@ class Exploring(_Session):
     def describe_cluster(self) -> Any:
         return self._connection.call("describe", environment=dict(os.environ))["description"]
 
-    def reset_cluster(self) -> None:
-        """Restores the starting state, which costs nothing if the cluster is unused since the reset before the fork."""
-        self._connection.call("reset", may_be_used=self._may_have_used_cluster)
-
     def request_controller(self, operation: str, **arguments: object) -> Any:
         return self._connection.call("controller", operation=operation, arguments=arguments)["result"]
 
-    def read_log(self, ignores_requests: bool) -> None:
+    def read_log(self) -> None:
         """Makes Orrery read the request log. `orrery.testing` calls it when a test ends or starts nodes."""
         if getpid() == self._body_pid:
-            self._connection.call("read-log", ignores_requests=ignores_requests)
-
-    @pytest.hookimpl(tryfirst=True)
-    def pytest_fixture_setup(self, fixturedef: Any) -> None:
-        self._may_have_used_cluster |= _is_fixture_of_application(fixturedef)
+            self._connection.call("read-log")
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if report.failed:
@@ -269,7 +259,6 @@ class Exploring(_Session):
     @contextmanager
     def _body(self, item: pytest.Item) -> Iterator[None]:
         previous = threading.excepthook
-        self._may_have_used_cluster = True
 
         def report_thread_error(arguments: Any) -> None:
             if arguments.exc_value is not None:
@@ -304,14 +293,6 @@ def _asserts_duration(item: Any) -> bool:
         if _DURATION.search(smaller_side):
             return True
     return False
-
-
-def _is_fixture_of_application(definition: Any) -> bool:
-    """Returns False for the fixtures of pytest, Orrery and installed plugins. `setup_class` belongs to its class."""
-    name = str(getattr(definition.func, "__module__", ""))
-    path = str(getattr(sys.modules.get(name), "__file__", ""))
-    is_installed = name.startswith(("_pytest.", "orrery.", "pytest_orrery.")) or "-packages/" in path
-    return not is_installed or "setup" in definition.argname.lower()
 
 
 def _is_thread_of_application(thread: threading.Thread) -> bool:

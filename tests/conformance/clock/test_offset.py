@@ -51,7 +51,7 @@ def test_the_command_names_what_has_not_followed_the_clock(capsys):
 def test_a_reset_returns_to_real_time_unless_it_keeps_data():
     with Cluster(["kv", "cache"]) as cluster:
         apis = Apis(cluster.env)
-        for _ in range(3):  # The later resets switch to a standby.
+        for _ in range(2):
             cluster.advance_clock("1h")
             assert apis.offset_s() == 3600
             cluster.reset()

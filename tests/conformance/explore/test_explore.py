@@ -152,10 +152,10 @@ def test_a_wrapper_with_plugins_and_a_resource_made_at_import(project):
     assert (code, "assert 3 == 2" in output, "2 deselected" in output) == (1, True, True), output
 
 
-def test_orrerys_fixtures_attach_and_reset_only_a_used_cluster(project):
+def test_orrerys_fixtures_attach_and_reset_the_cluster(project):
     project.copy("python")
     with (project.path / "orrery.toml").open("a") as file:
-        file.write('[create]\ncommands = ["echo >> resets"]\n[env]\nCOLOR = "${SET_BY_TEST:-none}"')
+        file.write('[env]\nCOLOR = "${SET_BY_TEST:-none}"')
     (project.path / "conftest.py").write_text(
         "from counter import call\n"
         "def pytest_runtest_setup(item):\n"
@@ -166,13 +166,19 @@ def test_orrerys_fixtures_attach_and_reset_only_a_used_cluster(project):
     assert (code, list(findings_of(output)), json.loads(output)["runs"]) == (1, ["test_unused"], 4), errors
     runs = [json.loads(line) for line in (project.path / "runs").read_text().splitlines()]
     forked = runs[4:]
-    resets = [run["resets"] for run in runs]
-    assert {(run["test"], resets[at + 4] - resets[at + 3], run["has_controller"]) for at, run in enumerate(forked)} == {
-        ("test_unused", 1, False),
-        ("test_after_a_hook", 2, False),
-        ("test_after_a_fixture", 2, False),
-        ("test_with_a_method", 1, True),
+    assert {(run["test"], run["has_controller"]) for run in forked} == {
+        ("test_unused", False),
+        ("test_after_a_hook", False),
+        ("test_after_a_fixture", False),
+        ("test_with_a_method", True),
     }
+
+
+def test_a_server_that_a_wrapper_has_started_survives_the_reruns(project):
+    project.copy("python")
+    command = (sys.executable, "with_server.py", *PYTEST, "through_server.py")
+    code, output, errors = project.run("explore", *LOST, "--jobs=1", "--", *command)
+    assert (code, list(findings_of(output))) == (1, ["test_visit"]), output + errors
 
 
 @pytest.mark.rotating

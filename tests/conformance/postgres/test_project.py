@@ -1,4 +1,4 @@
-"""A project's roles, databases and init files, and the template from which a reset restores them."""
+"""A project's roles, databases and init files, and the checkpoint from which a reset restores them."""
 
 import gzip
 import hashlib
@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 from urllib.request import urlopen
 
+import psycopg
 import pytest
 
 from orrery.project.file import parse_project
@@ -121,7 +122,23 @@ def check_reset(profile, tmp_path, monkeypatch):
                 shutil.rmtree(f"{cluster.data_dir}/data/postgres-1/server/data")
             cluster.reset()
             assert psql(cluster, STATE) == seeded
-    assert (tmp_path / "log").read_text().split() == ["init", "command", "command", "command"]
+    assert (tmp_path / "log").read_text().split() == ["init", "command"]
+
+
+def test_a_connection_survives_a_reset_unless_the_schema_has_changed(tmp_path):
+    write_project(tmp_path, {"a.sql": b"CREATE TABLE t (id serial)"})
+    with (
+        Cluster(project_dir=tmp_path) as cluster,
+        psycopg.connect(cluster.env["DATABASE_URL"], dbname=DATABASE, autocommit=True) as connection,
+    ):
+        for _ in range(2):
+            assert connection.execute("INSERT INTO t DEFAULT VALUES RETURNING id", prepare=True).fetchall() == [(1,)]
+            cluster.reset()
+        connection.execute("DROP TABLE t")
+        cluster.reset()
+        with pytest.raises(psycopg.OperationalError):
+            connection.execute("SELECT 1")
+        assert psql(cluster, "SELECT count(*) FROM t") == ["0"]
 
 
 def test_the_rows_of_an_unlogged_table_survive_a_reset(tmp_path):

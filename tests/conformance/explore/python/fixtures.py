@@ -1,4 +1,4 @@
-"""Tests with Orrery's fixtures. Each records the resets so far, and whether its process has started a controller."""
+"""Tests with Orrery's fixtures. Each records whether its process has started a controller."""
 
 import json
 import os
@@ -16,10 +16,9 @@ os.environ["SET_BY_TEST"] = "red"
 def _record(clean_orrery, request):
     yield
     assert os.environ["COLOR"] == "red"
-    resets = len(Path("resets").read_text())
     has_controller = clean_orrery._controller is not None
     with Path("runs").open("a") as file:
-        print(json.dumps({"test": request.node.name, "resets": resets, "has_controller": has_controller}), file=file)
+        print(json.dumps({"test": request.node.name, "has_controller": has_controller}), file=file)
 
 
 @pytest.fixture(scope="session")

@@ -9,7 +9,7 @@ from orrery.testing import Cluster
 def test_the_log_is_read_first(method):
     cluster = Cluster()
     calls = []
-    cluster._read_log = lambda _: calls.append("read-log")
+    cluster._read_log = lambda: calls.append("read-log")
     cluster._request = lambda name, **_: calls.append(name)
     getattr(cluster, method)("cache-1")
     assert calls == ["read-log", method]

@@ -10,8 +10,6 @@ from pathlib import Path
 import pytest
 
 from orrery.project.private_hosts import SYSTEM_HOSTS, format_hosts
-from orrery.testing.standby import _services_to_start
-from plugin.local.state import ClusterState, NodeState
 from tests.unit.free_ports import free_block, free_port
 from tests.unit.orrery.project.test_run import ORRERY, run
 from tests.unit.orrery.project.test_run import temporary as temporary
@@ -75,13 +73,6 @@ socket.create_connection(("127.0.0.1", {port})).sendall(b"hello")
             assert connection.recv(5) == b"hello"
     assert result.stderr.count("warning") == 0
     assert SYSTEM_HOSTS.read_bytes() == original
-
-
-def test_a_standby_starts_all_services_because_it_must_hold_their_container_ports():
-    state = ClusterState("127.0.0.1", 0, "small", "", {"cache-1": NodeState("cache"), "kv-1": NodeState("kv")})
-    assert list(_services_to_start(state, {"kv"})) == ["kv"]
-    state.container_ports = {"127.1.2.3": {"redis": [6379]}}
-    assert list(_services_to_start(state, {"kv"})) == ["cache", "kv"]
 
 
 @pytest.mark.slow

@@ -14,6 +14,8 @@ from pathlib import Path
 import pytest
 
 from orrery.addresses.port_ranges import reserve_ports
+from orrery.snapshots.files import checkpoint_path
+from orrery.snapshots.store import START
 from orrery.testing import Cluster, ClusterError
 from orrery.testing.command import RUN_MARKER
 from orrery.testing.controller import Controller
@@ -71,7 +73,7 @@ def test_data_survives_a_kill_but_not_a_reset():
         cluster.reset()
 
 
-def test_a_reset_keeps_a_node_that_was_added_before_attaching():
+def test_a_reset_removes_a_node_that_was_added_before_attaching():
     with Cluster("kv", profile="standard") as cluster:
         Path(cluster.data_dir, RUN_MARKER).touch()
         subprocess.run(
@@ -81,7 +83,8 @@ def test_a_reset_keeps_a_node_that_was_added_before_attaching():
             patch.setenv("ORRERY_DATA_DIR", str(cluster.data_dir))
             with Cluster(attach=True) as attached:
                 attached.reset()
-                etcd(attached, "kv-4", "put", KEY)
+                assert [row["node"] for row in attached.status()] == ["kv-1", "kv-2", "kv-3"]
+                etcd(attached, "kv-3", "put", KEY)
                 assert etcd(attached, "kv-1", "range", KEY)["count"] == "1"
 
 
@@ -183,14 +186,15 @@ def test_the_plugin_does_not_depend_on_the_order_of_tests_or_on_the_shell(tmp_pa
 import os, pytest, botocore.session
 @pytest.fixture(scope="session")
 def orrery_options(): return {"services": "objects"}
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def leftover(orrery_cluster):
-    path = os.path.join(orrery_cluster.data_dir, "data", "leftover")
-    open(path, "w").close()
-    return path
+    keys = {name.lower(): orrery_cluster.env[name] for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")}
+    session = botocore.session.Session(session_vars={"profile": (None, [], None, None)})
+    session.create_client("s3", endpoint_url=orrery_cluster.env["AWS_ENDPOINT_URL"], **keys).create_bucket(Bucket="old")
 def test_first(leftover, clean_orrery):
-    assert not os.path.exists(leftover)
-    assert botocore.session.Session().create_client("s3").meta.endpoint_url == clean_orrery.env["AWS_ENDPOINT_URL"]
+    s3 = botocore.session.Session().create_client("s3")
+    assert s3.meta.endpoint_url == clean_orrery.env["AWS_ENDPOINT_URL"]
+    assert s3.list_buckets()["Buckets"] == []
 """)
     (tmp_path / "test_b.py").write_text("""
 import pytest
@@ -209,9 +213,10 @@ def test_a_reset_does_not_replace_the_data_of_a_server_that_is_still_running(tmp
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     with ExitStack() as cleanup:
         controller = Controller(cleanup)
-        data = Path(controller.create(services="kv", parent_dir=str(tmp_path)), "data", "written")
+        data = Path(controller.create(services="kv", parent_dir=str(tmp_path)), "data", "kv-1", "written")
         controller._directory.save(controller._initial)
         data.mkdir(parents=True)
+        checkpoint_path(controller._directory, START).mkdir(parents=True)
         monkeypatch.setattr(controller._supervisor, "wait_for_servers", lambda *_: False)
         with pytest.raises(OperatorError, match="has not exited yet"):
             controller.reset()

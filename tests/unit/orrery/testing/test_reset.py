@@ -1,8 +1,9 @@
-"""Nothing survives a reset, whether it starts new nodes, or a standby takes over with all or some of its services.
+"""No data survives a reset, but the connections that hold no position do.
 
 tests/conformance/postgres/test_project.py covers PostgreSQL's data.
 """
 
+import http.client
 import json
 import socket
 import struct
@@ -11,7 +12,7 @@ import sys
 import time
 import urllib.error
 import urllib.request
-from contextlib import ExitStack, suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import botocore.session
@@ -22,7 +23,6 @@ from cluster.deployment.catalog import SERVICES, default_services
 from orrery.testing import Cluster
 from orrery.testing.command import RUN_MARKER
 from plugin.local.liveness import is_alive, process_start_time
-from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory
 from tests.unit.free_ports import AUTO_PORT_RANGE, free_port
 
@@ -138,22 +138,6 @@ def serving_process(cluster):
     return node.pid, process_start_time(node.pid)
 
 
-def standby_links(cluster):
-    """Returns the nodes that a standby has started before its takeover."""
-    return {path.name for path in Path(cluster.data_dir, "config").glob("orrery-standby/*/*") if path.is_symlink()}
-
-
-def wait_for_standby(cluster, count):
-    """Waits until the next standby has started this many nodes."""
-
-    def logs():
-        folders = Path(cluster.data_dir, "config").glob("orrery-standby/*")
-        return [each / "log" for each in folders if not any(path.is_symlink() for path in each.iterdir())]
-
-    while not any(log.exists() and log.read_text().count('"message": "serving"') >= count for log in logs()):
-        time.sleep(0.02)
-
-
 def assert_reset_removes_everything(cluster):
     clients = Clients(cluster)
     state = load_state(cluster)
@@ -163,19 +147,7 @@ def assert_reset_removes_everything(cluster):
         assert MARK in str(read(clients)), service
     clients.orrery("fault", "add", "redis:KEYS error")
     assert clients.redis("KEYS *").startswith("-")
-    with ExitStack() as stack:
-        connections = []
-        for node in cluster_nodes(state):
-            for port in node.ports.values():
-                with suppress(ConnectionRefusedError):  # A setting turns the port on.
-                    connections.append(stack.enter_context(socket.create_connection((node.host, port), timeout=60)))
-        old = serving_process(cluster)
-        cluster.reset()
-        assert not is_alive(*old)
-        for connection in connections:
-            with suppress(ConnectionResetError):
-                while connection.recv(65536):
-                    pass
+    cluster.reset()
     assert clients.redis("KEYS *").startswith("*0")
     assert [service for service, _, read in states if MARK in str(read(clients))] == []
     files = (path for folder in ("data", "config") for path in Path(cluster.data_dir, folder).rglob("*"))
@@ -185,35 +157,83 @@ def assert_reset_removes_everything(cluster):
 def test_nothing_survives_in_any_service():
     assert {service for service, *_ in STATES} == SERVICES.keys() - {"gateway", "postgres"}
     with Cluster("all", timeout_s=120) as cluster:
+        process = serving_process(cluster)
         assert_reset_removes_everything(cluster)
-        assert not standby_links(cluster)
-        wait_for_standby(cluster, len(cluster.endpoints))
         assert_reset_removes_everything(cluster)
-        assert "search-1" in standby_links(cluster)
+        assert serving_process(cluster) == process
 
 
-def reset_until_only_one_service_starts(cluster, use):
-    """The standby after a short test starts only the service that the test has used."""
-    while True:
-        use()
+def connect(url):
+    host, _, port = url.rpartition("/")[2].rpartition(":")
+    return socket.create_connection((host, int(port)), timeout=60)
+
+
+def open_http(url):
+    connection = http.client.HTTPConnection(url.rpartition("/")[2], timeout=60)
+    connection.connect()
+    connection.auto_open = False
+    return connection
+
+
+def request_body(connection, method, path, body=None):
+    connection.request(method, path, body)
+    return connection.getresponse().read().decode()
+
+
+def test_redis_and_idle_http_connections_survive():
+    with (
+        Cluster("cache,registry,objects") as cluster,
+        connect(cluster.env["REDIS_URL"]) as redis,
+        closing(open_http(cluster.env["ETCDCTL_ENDPOINTS"])) as etcd,
+        closing(open_http(cluster.env["CONSUL_HTTP_ADDR"])) as consul,
+        closing(open_http(cluster.env["AWS_ENDPOINT_URL"])) as s3,
+    ):
+        client = Clients(cluster).aws("s3")
+        for _ in range(3):
+            redis.sendall(b"INCR visits\r\n")
+            assert redis.recv(100) == b":1\r\n"
+            put = request_body(etcd, "POST", "/v3/kv/put", json.dumps({"key": MARK_BASE64}))
+            assert json.loads(put)["header"]["revision"] == "2"
+            assert request_body(consul, "PUT", "/v1/kv/a?cas=0", "1").strip() == "true"
+            assert "NoSuchBucket" in request_body(s3, "GET", f"/{MARK}")
+            client.create_bucket(Bucket=MARK)
+            cluster.reset()
+
+
+def test_kafka_connections_watches_and_blocking_queries_end():
+    with (
+        Cluster("broker,registry") as cluster,
+        connect(cluster.env["ORRERY_KAFKA_BOOTSTRAP"]) as kafka,
+        closing(open_http(cluster.env["ETCDCTL_ENDPOINTS"])) as etcd,
+        closing(open_http(cluster.env["CONSUL_HTTP_ADDR"])) as consul,
+    ):
+        clients = Clients(cluster)
+        request_producer_id(kafka)
+
+        etcd.request("POST", "/v3/watch", json.dumps({"create_request": {"key": MARK_BASE64}}))
+        watch = etcd.getresponse()
+        assert json.loads(watch.readline())["result"]["created"]
+        clients.http(cluster.env["ETCDCTL_ENDPOINTS"] + "/v3/kv/put", {"key": MARK_BASE64})
+        assert json.loads(watch.readline())["result"]["events"]
         cluster.reset()
-        if sum(any(folder.iterdir()) for folder in Path(cluster.data_dir, "data").iterdir()) == 1:
-            return
+        assert kafka.recv(1) == b""
+        assert json.loads(watch.readline())["result"]["canceled"]
+
+        request_body(consul, "PUT", "/v1/kv/a", "1")
+        (entry,) = json.loads(request_body(consul, "GET", "/v1/kv/a"))
+        consul.request("GET", f"/v1/kv/a?index={entry['ModifyIndex']}&wait=10m")
+        clients.http(cluster.env["CONSUL_HTTP_ADDR"] + "/v1/kv/a")  # The node has now read the blocking query.
+        cluster.reset()
+        with suppress(ConnectionError):
+            assert consul.getresponse().status != 200
 
 
-def test_services_that_start_on_demand_find_each_other():
+def test_restarted_services_find_each_other():
     with Cluster(timeout_s=120) as cluster:
         clients = Clients(cluster)
         s3 = clients.aws("s3")
         sqs = clients.aws("sqs")
-        reset_until_only_one_service_starts(cluster, s3.list_buckets)
-        s3.create_bucket(Bucket="uploads")
-        missing = {"QueueArn": "arn:aws:sqs:us-east-1:000000000000:missing", "Events": ["s3:ObjectCreated:*"]}
-        with pytest.raises(ClientError, match="InvalidArgument"):
-            s3.put_bucket_notification_configuration(
-                Bucket="uploads", NotificationConfiguration={"QueueConfigurations": [missing]}
-            )
-        reset_until_only_one_service_starts(cluster, s3.list_buckets)
+        assert_reset_removes_everything(cluster)
         s3.create_bucket(Bucket="uploads")
         url = sqs.create_queue(QueueName="events")["QueueUrl"]  # The objects node forwards it.
         arn = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
@@ -221,18 +241,14 @@ def test_services_that_start_on_demand_find_each_other():
         s3.put_bucket_notification_configuration(Bucket="uploads", NotificationConfiguration=events)
         assert sqs.receive_message(QueueUrl=url, WaitTimeSeconds=20)["Messages"]
 
-        reset_until_only_one_service_starts(cluster, lambda: clients.redis("PING"))
         listed = json.loads(clients.http(cluster.env["ORRERY_GATEWAY_URL"] + "/v1/registry/services"))["services"]
         assert {each["name"] for each in listed if each["passing"]} >= set(default_services()) - {"gateway"}
 
-        reset_until_only_one_service_starts(cluster, lambda: clients.redis("PING"))
-        assert_reset_removes_everything(cluster)
 
-
-def test_data_survives_a_kill_of_a_process_that_has_taken_over():
+def test_data_survives_a_kill_after_a_reset():
     with Cluster("cache,objects") as cluster:
         clients = Clients(cluster)
-        reset_until_only_one_service_starts(cluster, lambda: clients.redis("PING"))
+        assert_reset_removes_everything(cluster)
         clients.redis("SET a 1")
         clients.aws("s3").create_bucket(Bucket="kept")
         cluster.kill("cache-1")
@@ -244,19 +260,24 @@ def test_data_survives_a_kill_of_a_process_that_has_taken_over():
             clients.aws("s3").head_bucket(Bucket="kept")
 
 
+def request_producer_id(connection):
+    connection.sendall(struct.pack(">ihhihhi", 16, 22, 0, 1, -1, -1, 0))  # InitProducerId, version 0
+    *_, error, producer_id, _ = struct.unpack(">iiihqh", connection.recv(24, socket.MSG_WAITALL))
+    assert error == 0
+    return producer_id
+
+
 def test_a_kafka_producer_that_outlives_a_reset_shares_no_id_with_a_new_one():
     def new_producer_id():
-        host, _, port = cluster.env["ORRERY_KAFKA_BOOTSTRAP"].rpartition(":")
-        with socket.create_connection((host, int(port)), timeout=60) as connection:
-            connection.sendall(struct.pack(">ihhihhi", 16, 22, 0, 1, -1, -1, 0))  # InitProducerId, version 0
-            *_, error, producer_id, _ = struct.unpack(">iiihqh", connection.recv(24, socket.MSG_WAITALL))
-        assert error == 0
-        return producer_id
+        with connect(cluster.env["ORRERY_KAFKA_BOOTSTRAP"]) as connection:
+            return request_producer_id(connection)
 
     with Cluster("broker") as cluster:
-        earlier = new_producer_id()
-        cluster.reset()
-        assert new_producer_id() != earlier
+        producer_ids = set()
+        for _ in range(3):
+            producer_ids.add(new_producer_id())
+            cluster.reset()
+        assert len(producer_ids) == 3
 
 
 def test_a_version_id_from_before_a_reset_names_no_new_object():
@@ -296,21 +317,11 @@ def test_cluster_and_sentinel_clients_find_the_cache_at_once(profile):
             cluster.reset()
 
 
-def test_a_service_that_cannot_start_does_not_block_the_others():
-    with Cluster("cache,lock", timeout_s=3600) as cluster:
-        clients = Clients(cluster)
-        reset_until_only_one_service_starts(cluster, lambda: clients.redis("PING"))
-        clients.orrery("partition", "lock-1")
-        assert len(cluster.status()) == 3
-        assert "header" in clients.http(cluster.env["ETCDCTL_ENDPOINTS"] + "/v3/kv/put", {"key": MARK_BASE64})
-
-
-def test_a_standby_is_discarded_if_a_test_changes_a_file_in_a_list(tmp_path):
+def test_a_reset_reads_a_file_in_a_list_that_a_test_has_changed(tmp_path):
     rules = "groups: [{name: %s, rules: [{record: a, expr: up}]}]"
     (file := tmp_path / "rules.yml").write_text(rules % "first")
     with Cluster("telemetry", settings={"telemetry.rules.files": [file]}) as cluster:
         cluster.reset()
-        wait_for_standby(cluster, len(cluster.endpoints))
         file.write_text(rules % "second")
         cluster.reset()
         assert "second" in Clients(cluster).http(cluster.env["ORRERY_PROMETHEUS_URL"] + "/api/v1/rules")
@@ -324,7 +335,7 @@ def status_of(url, key=""):
         return error.code
 
 
-def test_a_standby_is_discarded_if_a_test_changes_keys_or_routes(tmp_path):
+def test_a_reset_removes_a_tests_keys_and_reads_its_routes(tmp_path):
     route = '[[routes]]\npath = "/a"\nauth = {api_keys = "x-api-key"}\nanswer = {status = %d}\n'
     (file := tmp_path / "routes.toml").write_text(route % 200)
     with Cluster("gateway", settings={"gateway.routes_file": file}) as cluster:
@@ -335,50 +346,30 @@ def test_a_standby_is_discarded_if_a_test_changes_keys_or_routes(tmp_path):
         while status_of(url, key) != 200:
             time.sleep(0.05)
         cluster.reset()
-        assert (status_of(url, key), standby_links(cluster)) == (401, set())
+        assert status_of(url, key) == 401
 
-        wait_for_standby(cluster, len(cluster.endpoints))
         file.write_text('[[routes]]\npath = "/a"\nanswer = {status = 202}\n')
         cluster.reset()
         assert status_of(url) == 202
 
 
-def test_a_standby_does_not_contact_other_servers(tmp_path):
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        address = f"127.0.0.1:{server.getsockname()[1]}"
-        routes = f'[upstreams.a]\naddresses = ["{address}"]\nhealth = {{path = "/"}}\n'
-        (file := tmp_path / "routes.toml").write_text(f'{routes}[[routes]]\npath = "/a"\nupstream = "a"\n')
-        with Cluster("gateway", settings={"gateway.routes_file": file}) as cluster:
-            cluster.reset()
-            children = Path(f"/proc/{cluster._controller.pid}/task/{cluster._controller.pid}/children")
-            wait_for_standby(cluster, 1)
-            while sum(bool(process_start_time(int(pid))) for pid in children.read_text().split()) > 1:
-                time.sleep(0.02)
-            cluster.reset()
-            assert not standby_links(cluster)
-            assert all(row["state"] == "running" for row in cluster.status())
-
-
 @pytest.mark.parametrize("secure", [False, True])
-def test_a_standby_takes_over_the_standard_ports(secure):
+def test_a_restarted_service_has_its_standard_port(secure):
     port = free_port()
-    with Cluster("cache,lock", ports={"redis": port, "etcd": False}, secure=secure) as cluster:
-        for _ in range(3):
-            cluster.reset()
+    with Cluster("objects", ports={"s3": port}, secure=secure) as cluster:
+        for _ in range(2):
+            cluster.advance_clock("1s")
+            assert "objects" in cluster._request("reset")
             socket.create_connection(("127.0.0.1", port)).close()
-        wait_for_standby(cluster, len(cluster.endpoints))
-        cluster.reset()
-        assert standby_links(cluster) == set(cluster.endpoints)
-        socket.create_connection(("127.0.0.1", port)).close()
 
 
-def test_the_nodes_outlive_an_attached_controller_and_its_standby_does_not(monkeypatch):
+def test_the_nodes_outlive_an_attached_controller_that_has_restarted_them(monkeypatch):
     with Cluster("cache,objects") as cluster:
         Path(cluster.data_dir, RUN_MARKER).touch()
         monkeypatch.setenv("ORRERY_DATA_DIR", cluster.data_dir)
         with Cluster(attach=True) as attached:
-            reset_until_only_one_service_starts(attached, lambda: Clients(attached).redis("PING"))
-        assert len(list(Path(cluster.data_dir, "config").glob("orrery-standby/*"))) == 1
+            attached.kill("cache-1")
+            attached.reset()
         Clients(cluster).aws("s3").create_bucket(Bucket="later")
         serving = serving_process(cluster)
     assert not is_alive(*serving)
