@@ -34,6 +34,8 @@ def save_snapshot(directory: ClusterDirectory, name: str) -> None:
         with new_snapshot(directory, path) as snapshot:
             # The savepoints follow the backup, whose own writes would count as changes.
             checkpoints.set_savepoints(directory, state, snapshot.checkpoint_id)
+            if _keeps_checkpoints(state):  # The first restore runs in a test's hook, which has a short timeout.
+                _prepare_checkpoint(directory, state, name, snapshot)
 
 
 def delete_snapshot(directory: ClusterDirectory, name: str) -> None:
@@ -104,14 +106,18 @@ def _save_before_restore(directory: ClusterDirectory, state: ClusterState) -> st
     return snapshot.checkpoint_id
 
 
+def _keeps_checkpoints(state: ClusterState) -> bool:
+    """Returns whether a snapshot is unpacked only once. Other clusters last long, or can change their members."""
+    return state.is_temporary and state.profile == "small"
+
+
 def _prepare_checkpoint(directory: ClusterDirectory, state: ClusterState, name: str, snapshot: Snapshot) -> list[str]:
     """Unpacks a snapshot for the cluster's current nodes. Returns the services that store data, but not in it."""
     path = checkpoint_path(directory, snapshot.checkpoint_id)
-    is_reusable = state.is_temporary and state.profile == "small"  # Other clusters can lose members.
     has_all_nodes = all((path / node).exists() for node in state.nodes)
     if not snapshot.backup and (state.left or not has_all_nodes):
         raise OperatorError(f"{name} cannot be restored, because the cluster has other nodes than at its start")
-    if not snapshot.backup or (is_reusable and has_all_nodes):
+    if not snapshot.backup or (_keeps_checkpoints(state) and has_all_nodes):
         return []
     repository = Repository(FolderStorage(store.snapshot_path(directory, name)), read_passphrase(None))
     unfinished = checkpoint_path(directory, _UNFINISHED)

@@ -52,6 +52,20 @@ def test_backup_restores_whole(name: str, tmp_path: Path) -> None:
         assert read_all(Clients(name, restored, ORRERY)) == expected
 
 
+def test_a_snapshot_of_release_0_7_is_listed_and_starts_a_run(tmp_path: Path) -> None:
+    unpack("0.6", tmp_path)  # Its backup has the same format.
+    (backup,) = orrery_json("backup", "list", tmp_path / "backup")
+    (tmp_path / "snapshots").mkdir()
+    folder = (tmp_path / "backup").rename(tmp_path / "snapshots/stored")
+    record = {"checkpoint_id": "5f3a9c0d12e4b678", "saved_wall_s": 1.8e9, "backup": backup["copy"], "size_bytes": 9}
+    (folder / "snapshot.json").write_text(json.dumps(record))
+
+    row = {"name": "stored", "time": "2027-01-15T08:00:00+00:00", "size_bytes": 9}
+    assert orrery_json("snapshot", "list", "--data-dir", tmp_path) == [row]
+    users = orrery("run", "--from", folder, "--services", "kv", "--", ORRERY, "users", "list", "--json").stdout
+    assert [user["name"] for user in json.loads(users)] == ["ann"]
+
+
 def test_a_backup_of_format_1_is_verified_and_pruned(tmp_path: Path) -> None:
     unpack("0.3", tmp_path)
     repository = tmp_path / "backup"

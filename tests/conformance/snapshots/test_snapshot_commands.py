@@ -48,6 +48,10 @@ def snapshot(folder, *arguments, code=0):
     return orrery("snapshot", *arguments, "--data-dir", folder, code=code)
 
 
+def append_to_cache(folder, word):
+    return subprocess.check_output([sys.executable, "-c", APPEND, word], env=environment(folder), text=True).strip()
+
+
 def files(folder):
     return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file() and path.name != "running"}
 
@@ -118,3 +122,15 @@ def test_a_failed_run_starts_again_elsewhere_without_its_seed_steps(tmp_path, mo
     output = orrery("run", "--from", "copy", "--", "sh", "-ec", script).stdout
     assert output.splitlines()[::2] == ["seed fail one", "seed fail two", "seed fail three"]
     assert files(copy) == earlier
+
+
+def test_a_snapshot_survives_a_reset_and_a_change_of_members(tmp_path):
+    with closing(OrreryCluster(tmp_path, services="cache", options=SMALL)) as cluster:
+        assert append_to_cache(tmp_path, "saved") == "saved"
+        cluster.command("snapshot", "save", "small")
+        assert "Kept the snapshots: small" in cluster.command("reset", "--yes")
+    with closing(OrreryCluster(tmp_path, services="cache")) as cluster:
+        cluster.command("add", "cache")
+        cluster.command("remove", "cache-1")
+        cluster.command("snapshot", "restore", "small", "--yes")
+        assert append_to_cache(tmp_path, "restored") == "saved restored"
