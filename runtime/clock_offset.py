@@ -142,8 +142,9 @@ class ClockOffset:
 
     async def _set(self, offset_s: float) -> None:
         await asyncio.gather(*(store(offset_s) for _, store in self._stores))
+        if offset_s != self.offset_s:
+            self.move_count += 1
         self.offset_s = offset_s
-        self.move_count += 1
 
     async def _run(self, stage: Stage) -> list[Unfinished]:
         handlers = [handler for _, its_stage, handler in self._handlers if its_stage is stage]

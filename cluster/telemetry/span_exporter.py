@@ -88,6 +88,11 @@ class SpanExporter:
                     self._addresses.append(check_address(first_endpoint))
         self._tracer.is_enabled = bool(self._addresses)
 
+    def discard(self) -> None:
+        """Drops the spans that have not been exported."""
+        self._tracer.finished.clear()
+        self._batch = []
+
     async def flush(self) -> None:
         """Exports the remaining spans at shutdown, for at most SHUTDOWN_S_MAX seconds."""
         await self._stop_export_task()
