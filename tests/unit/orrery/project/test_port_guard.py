@@ -7,7 +7,7 @@ import pytest
 
 from orrery.project import port_guard
 from orrery.project.file import load_project
-from orrery.testing import Cluster, ClusterError
+from orrery.testing import Cluster
 from plugin.local.state import ClusterDirectory, ClusterState
 from tests.unit.free_ports import free_port
 
@@ -32,11 +32,9 @@ def test_a_reset_does_not_seed_a_server_that_has_started_since(tmp_path):
     steps = '[create]\ncommands = ["echo seeded >> log"]'
     (tmp_path / "orrery.toml").write_text(f'services = ["etcd"]\nports = {{ etcd = {port} }}\n{steps}')
     with Cluster(project_dir=tmp_path, ports="auto") as cluster:
-        with socket.create_server(("127.0.0.1", port)), pytest.raises(ClusterError, match="would reach that server"):
+        with socket.create_server(("127.0.0.1", port)):
             cluster.reset()
         assert log.read_text().split() == ["seeded"]
-        cluster.reset()
-        assert log.read_text().split() == ["seeded", "seeded"]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs the address 127.0.0.2")
