@@ -8,6 +8,7 @@ from cluster.pb.orrery.postgres.v1 import postgres_pb2
 from cluster.pb.orrery.postgres.v1.postgres_pb2_grpc import add_PostgresServicer_to_server
 from cluster.pb.orrery.replica.v1.snapshots_pb2_grpc import add_SnapshotsServicer_to_server
 from cluster.service import Process, Service
+from cluster.service.savepoints import UNKNOWN_COUNT, UnchangedSavepoints
 from cluster.telemetry import Check
 from runtime.tasks import TaskScope
 from services.postgres.api import PERMISSIONS, PostgresApi
@@ -15,7 +16,7 @@ from services.postgres.config import PostgresConfig
 from services.postgres.proxy.ports import build_ports
 from services.postgres.replication.patroni import PatroniServer
 from services.postgres.routing import Routing
-from services.postgres.savepoints.server import NoSavepoints, ServerSavepoints
+from services.postgres.savepoints.server import ServerSavepoints
 from services.postgres.server.base_backup import BaseBackupService
 from services.postgres.server.clock import ServerClock
 from services.postgres.server.instance import Instance
@@ -37,7 +38,7 @@ class PostgresService(Service[PostgresConfig]):
         self.savepoints = ServerSavepoints(self.instance)
         if len(config.postgres.members) > 1:
             self.server = PatroniServer(process, config, self.instance, self.routing)
-            self.savepoints = NoSavepoints()
+            self.savepoints = UnchangedSavepoints(lambda: UNKNOWN_COUNT)
         self._clock = ServerClock(process, self.instance)
         self._observer: asyncio.Task[None] | None = None
         self._api = PostgresApi(config, self.routing, self.instance)

@@ -1,4 +1,4 @@
-"""Follows the transactions of a server: whether any is running, and to which files they have written."""
+"""Follows the transactions of a server: whether any is running, and to which blocks they have written."""
 
 import asyncio
 from dataclasses import dataclass, replace
@@ -64,24 +64,24 @@ class Monitor:
         (row,) = await connection.fetch(_PROBE)
         return Probe(*row)
 
-    async def poll(self) -> tuple[Probe, set[RelationFile] | None]:
-        """Returns a probe, and the files that have been written to, or None if that may be any file."""
+    async def poll(self) -> tuple[Probe, dict[RelationFile, set[int]] | None]:
+        """Returns a probe, and the written blocks of each file, or None if that may be any block."""
         last = self._last
         probe = await self.probe()
-        files: set[RelationFile] | None
+        files: dict[RelationFile, set[int]] | None
         if last is None or last.checkpointer_pid != probe.checkpointer_pid:
             files = None
         elif last.transaction_count == probe.transaction_count:
-            files = set()
+            files = {}
         else:
             wal = await self._open_wal()
             if probe.wal_written < probe.wal_after:  # A transaction has aborted, or committed asynchronously.
                 connection = await self._connections.to_any()
                 await connection.execute(_FLUSH)
                 probe = replace(probe, transaction_count=probe.transaction_count + 1)
-            files = await asyncio.to_thread(wal.written_files, last.wal_before, probe.wal_after)
+            files = await asyncio.to_thread(wal.written_blocks, last.wal_before, probe.wal_after)
             if files is not None:
-                files.add(UNLOGGED)
+                files[UNLOGGED] = set()
         if not probe.is_busy:
             self._last = probe
         return probe, files

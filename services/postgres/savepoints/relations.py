@@ -6,6 +6,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 _FIRST_USER_OID = 16384
+VERSION = "tidsend(ctid) || xidsend(xmin)"
+"""The identity of a row's version within a file: its block, its offset and its transaction, in big-endian bytes."""
+VERSION_BYTES = 10
+FILE_NUMBER_BYTES = 4
 
 LIST_RELATIONS = """
     SELECT c.oid, c.oid::regclass::text AS name,
@@ -23,7 +27,11 @@ LIST_RELATIONS = """
         CASE WHEN relhastriggers OR relhasrules
             THEN format('(%L, %L, %L)', relkind, relhastriggers, relhasrules) END AS flags,
         CASE WHEN relname = 'pg_depend' THEN 'objid' WHEN relnamespace = 11
-            THEN (SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum = 1) END AS object_column
+            THEN (SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum = 1) END AS object_column,
+        CASE WHEN c.oid >= 16384 THEN (
+            SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
+            WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+        ) END AS columns
     FROM pg_class c LEFT JOIN pg_sequence ON seqrelid = c.oid
     WHERE relkind IN ('r', 'm', 'S') AND relpersistence <> 't' AND relispopulated
         AND (c.oid >= 16384 OR relnamespace = 11 AND relname NOT IN ('pg_statistic', 'pg_statistic_ext_data'))
@@ -81,6 +89,8 @@ class Relation:
     """The values of relkind, relhastriggers and relhasrules, if it has triggers or rules."""
     object_column: str | None
     """The column of a catalog that has the OID of the described object."""
+    columns: str | None
+    """The saved columns, unless this is a system table."""
 
     @property
     def is_system(self) -> bool:
@@ -104,23 +114,59 @@ class Relation:
         if path:
             # Without FREEZE, an older snapshot would see a truncated table as empty.
             statements.append(f"COPY {self.name} FROM '{path}' (ENCODING SQL_ASCII, FREEZE {truncates})")
+        hide, show = self.hide_reactions(truncates=truncates)
+        return ";".join([*hide, *statements, *show])
+
+    def hide_reactions(self, *, truncates: bool = False) -> tuple[list[str], list[str]]:
+        """Returns the statements between which the relation is a table without triggers, rules and foreign keys.
+
+        Only this transaction sees that. ALTER TABLE would fire event triggers, and could neither truncate a referenced
+        table nor fill a materialized view.
+        """
         if self.flags is None or not (truncates or self.reacts_to_replicas):
-            return ";".join(statements)
-        # To this transaction alone, the relation is a plain table, without triggers, rules and foreign keys. ALTER
-        # TABLE would fire event triggers, and could neither truncate a referenced table nor fill a materialized view.
+            return [], []
         update = f"UPDATE pg_class SET (relkind, relhastriggers, relhasrules) = {{}} WHERE oid = {self.oid}"
-        return ";".join([update.format("('r', false, false)"), *statements, update.format(self.flags)])
+        return [update.format("('r', false, false)")], [update.format(self.flags)]
+
+    def select_versions(self) -> str:
+        """Returns a query for an array of the versions on the blocks $1."""
+        return f"""SELECT ARRAY(SELECT version FROM unnest($1::bigint[]) b (number), LATERAL (
+            SELECT {VERSION} FROM ONLY {self.name} t
+            WHERE ctid > format('(%s,0)', b.number)::tid AND ctid < format('(%s,0)', b.number + 1)::tid OFFSET 0
+        ) found (version))"""
+
+    def delete(self, versions: Iterable[bytes]) -> str:
+        """Returns the statement that deletes these versions."""
+        ctids = ",".join(f'"({block_of(version)},{int.from_bytes(version[4:6])})"' for version in versions)
+        return f"DELETE FROM ONLY {self.name} WHERE ctid = ANY ('{{{ctids}}}'::tid[])"
+
+    def insert(self, lines: Iterable[bytes]) -> str:
+        """Returns the statement that inserts saved rows. Unlike COPY, it returns their versions, in the same order."""
+        rows = ", ".join(f"({_literals(line)})" for line in lines)
+        return f"INSERT INTO {self.name} ({self.columns}) OVERRIDING SYSTEM VALUE VALUES {rows} RETURNING {VERSION}"
+
+
+def block_of(version: bytes) -> int:
+    """Returns the block number of a VERSION."""
+    return int.from_bytes(version[:4])
+
+
+def _literals(line: bytes) -> str:
+    """Converts a line of COPY's text format to SQL. An escape string has the same escapes, except for vertical tabs."""
+    text = line.replace(rb"\\", rb"\x5c").replace(rb"\v", rb"\x0b").replace(b"'", b"''")
+    fields = text.decode("ascii", "backslashreplace").split("\t")
+    return ", ".join("NULL" if field == r"\N" else f"E'{field}'" for field in fields)
 
 
 def select_digests(relations: Iterable[Relation]) -> str:
     """Returns a query for the OID, digest, size in bytes and file number of tables and catalogs.
 
-    The digest is null without rows. It covers the rows' versions instead of their values, so it needs no TOAST data.
+    The digest is null without rows. That of a table is its file number and the VERSION of each row.
     """
     selects = []
     for relation in relations:
         if relation.kind is Kind.TABLE:
-            digest = f"sum(hashtidextended(ctid, xmin::text::bigint)) + pg_relation_filenode({relation.oid})::bigint"
+            digest = f"oidsend(pg_relation_filenode({relation.oid})) || string_agg({VERSION}, '')"
             rows = relation.rows
         else:
             column = relation.object_column
@@ -128,7 +174,7 @@ def select_digests(relations: Iterable[Relation]) -> str:
             if definition := _DEFINITIONS.get(relation.name):
                 definition_hash = f"hashtextextended({definition}::text, 0)"
                 row_hash = f"CASE WHEN {column} >= {_FIRST_USER_OID} THEN {definition_hash} ELSE {row_hash} END"
-            digest = f"sum({row_hash})"
+            digest = f"numeric_send(sum({row_hash}))"
             rows = f"{relation.name} t WHERE {column} NOT IN (TABLE ignored)"
         file = f"pg_relation_size({relation.oid}), pg_relation_filenode({relation.oid})"
         selects.append(f"SELECT {relation.oid}, {digest}, {file} FROM {rows}")

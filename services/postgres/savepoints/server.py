@@ -182,16 +182,3 @@ class ServerSavepoints:
         for path in Path(self._instance.socket_dir).glob(f"{_FILE_PREFIX}*"):
             if str(path) not in used:
                 path.unlink()
-
-
-class NoSavepoints:
-    """The savepoints of a replicated member, which every restore restarts."""
-
-    async def set(self, name: str) -> None:
-        pass
-
-    async def roll_back(self, name: str) -> bool:
-        return False
-
-    async def release(self, name: str) -> None:
-        pass

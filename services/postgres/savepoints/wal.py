@@ -1,4 +1,4 @@
-"""Finds the relations that a range of the WAL writes to. The format is that of PostgreSQL's xlogrecord.h."""
+"""Finds the blocks that a range of the WAL writes to. The format is that of PostgreSQL's xlogrecord.h."""
 
 import struct
 from collections.abc import Iterator
@@ -18,6 +18,9 @@ _RECORD = struct.Struct("=I12xBB6x")
 _BLOCK = struct.Struct("=xB2x")
 _IMAGE = struct.Struct("=4xB")
 _LOCATOR = struct.Struct("=4xII")
+_BLOCK_NUMBER = struct.Struct("=I")
+_BLOCK_ID_MAX = 32
+_SAME_FILE = 0x80
 _HAS_IMAGE = 0x10
 _HAS_HOLE = 0x01
 _HOLE_LENGTH_BYTES = 2
@@ -57,11 +60,11 @@ class Wal:
     segment_bytes: int
     page_bytes: int
 
-    def written_files(self, start: int, end: int) -> set[RelationFile] | None:
-        """Returns the files whose rows change between two flushed positions, or None if the range is not available."""
+    def written_blocks(self, start: int, end: int) -> dict[RelationFile, set[int]] | None:
+        """Returns the blocks whose rows change between two flushed positions, or None if the range is not available."""
         if not 0 <= end - start <= RANGE_BYTES_MAX:
             return None
-        files = set()
+        files: dict[RelationFile, set[int]] = {}
         data = bytearray()
         for part in self._read_segments(start, end):
             if part is None:
@@ -76,7 +79,8 @@ class Wal:
                 if at + length > len(data):  # The record continues in the next segment.
                     break
                 if kind in _WRITES:
-                    files.add(self._first_file(data, at + _RECORD.size))
+                    for file, block in self._blocks(data, at + _RECORD.size):
+                        files.setdefault(file, set()).add(block)
                 if kind == _SWITCH:
                     at = len(data)
                 else:
@@ -99,14 +103,20 @@ class Wal:
             yield b"".join(bodies) if len(data) == size else None
             start += size
 
-    def _first_file(self, data: bytearray, at: int) -> RelationFile:
-        """Returns the file of the block reference at an offset."""
-        (block_flags,) = _BLOCK.unpack_from(data, at)
-        at += _BLOCK.size
-        if block_flags & _HAS_IMAGE:
-            (image_flags,) = _IMAGE.unpack_from(data, at)
-            at += _IMAGE.size
-            compression_flags = 0x1C if self.major >= 15 else 0x02
-            if image_flags & _HAS_HOLE and image_flags & compression_flags:
-                at += _HOLE_LENGTH_BYTES
-        return RelationFile(*_LOCATOR.unpack_from(data, at))
+    def _blocks(self, data: bytearray, at: int) -> Iterator[tuple[RelationFile, int]]:
+        """Yields the block references that start at an offset. The header of the record's main data follows them."""
+        file = UNLOGGED  # The first reference always names its file.
+        while data[at] <= _BLOCK_ID_MAX:
+            (block_flags,) = _BLOCK.unpack_from(data, at)
+            at += _BLOCK.size
+            if block_flags & _HAS_IMAGE:
+                (image_flags,) = _IMAGE.unpack_from(data, at)
+                at += _IMAGE.size
+                compression_flags = 0x1C if self.major >= 15 else 0x02
+                if image_flags & _HAS_HOLE and image_flags & compression_flags:
+                    at += _HOLE_LENGTH_BYTES
+            if not block_flags & _SAME_FILE:
+                file = RelationFile(*_LOCATOR.unpack_from(data, at))
+                at += _LOCATOR.size
+            yield file, _BLOCK_NUMBER.unpack_from(data, at)[0]
+            at += _BLOCK_NUMBER.size

@@ -47,7 +47,35 @@ SCHEMA = """
     CREATE MATERIALIZED VIEW totals AS SELECT user_id, max(note) FROM orders GROUP BY 1;
     CREATE UNIQUE INDEX ON totals (user_id);
     SELECT nextval('plain'), lo_from_bytea(7, 'seven');
+    CREATE TABLE large (
+        id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, dropped int, code int UNIQUE, "Note" text, bytes bytea,
+        size int GENERATED ALWAYS AS (length("Note")) STORED, tags text[], number int DEFAULT 0) WITH (fillfactor = 90);
+    ALTER TABLE large DROP dropped;
+    CREATE TRIGGER always AFTER INSERT OR DELETE ON large EXECUTE FUNCTION record();
+    ALTER TABLE large ENABLE ALWAYS TRIGGER always;
+    INSERT INTO large (code, "Note", bytes, tags)
+    SELECT n, (ARRAY[NULL, '', '\\N', '\\v\\\\v', E'it''s\\t\\n\\r\\b\\f\\013é5'])[n % 5 + 1], int4send(n),
+        ARRAY['"', NULL]
+    FROM generate_series(1, 3000) n;
+    UPDATE large SET "Note" = (SELECT string_agg(md5(n::text), '') FROM generate_series(1, 300) n) WHERE id % 500 = 0;
+    CREATE MATERIALIZED VIEW large_view AS SELECT id, number FROM large;
+    CREATE UNIQUE INDEX ON large_view (id);
 """
+LARGE_WRITES = (
+    "INSERT INTO large (code) VALUES (-{n})",
+    "INSERT INTO large (code) VALUES ({n}) ON CONFLICT (code) DO UPDATE SET number = {n}",
+    "UPDATE large SET number = number + 1 WHERE id BETWEEN {n} AND {n} + 5",  # A HOT update.
+    'UPDATE large SET "Note" = "Note" || {n} WHERE id % 1000 = 0',
+    "DELETE FROM large WHERE id BETWEEN {n} AND {n} + 100 OR id = 1500",
+    "UPDATE large SET code = NULL WHERE id = {n}; UPDATE large SET code = {n} WHERE id = {n} + 2000;"
+    "UPDATE large SET code = {n} + 2000 WHERE id = {n}",  # Two rows swap their unique values.
+    "BEGIN; DELETE FROM large WHERE id = {n}; ROLLBACK",
+    "REFRESH MATERIALIZED VIEW CONCURRENTLY large_view",
+    "VACUUM (FREEZE, INDEX_CLEANUP ON) large",
+    "CHECKPOINT",
+)
+"""Statements that change few blocks of the large tables."""
+LARGE_REWRITES = ("UPDATE large SET number = {n}", "TRUNCATE large", "VACUUM FULL large")
 WRITES = (
     "INSERT INTO users (name) VALUES ('new {n}')",
     "UPDATE users SET score = score / 3, mood = 'busy' WHERE id % 5 = {n} % 5",
@@ -79,6 +107,7 @@ WRITES = (
     "VACUUM FULL orders",
     "CHECKPOINT",
     "SELECT pg_switch_wal()",
+    *LARGE_WRITES[:3],
 )
 SCHEMA_CHANGES = (
     "ALTER TABLE users ADD COLUMN extra{n} int DEFAULT {n}",
@@ -148,10 +177,12 @@ def impatient(monkeypatch):
 
 
 async def dump(client):
-    """Returns the rows of each table in their order, the sequences' values and the large objects."""
+    """Returns the tables' rows, in their order unless a table is large, the sequences and the large objects."""
     state = {"large objects": await client.fetch(LARGE_OBJECTS)}
     for name, is_sequence in await client.fetch(RELATIONS):
         columns = "last_value, is_called" if is_sequence else "t::text"
+        if name.startswith("large") and not is_sequence:
+            columns = "md5(string_agg(t::text, '' ORDER BY id))"
         state[name] = await client.fetch(f"SELECT {columns} FROM ONLY {name} t")
     return state
 
@@ -180,13 +211,13 @@ async def outcome(client, statements):
     return results, {name: sorted(map(tuple, rows)) for name, rows in state.items()}
 
 
-@pytest.mark.parametrize("seed", range(2))
-async def test_random_operations_are_undone_unless_they_change_the_schema(savepoints, client, seed):
+@pytest.mark.parametrize(("seed", "writes"), [(0, WRITES), (1, 5 * LARGE_WRITES + LARGE_REWRITES)])
+async def test_random_operations_are_undone_unless_they_change_the_schema(savepoints, client, seed, writes):
     generator = random.Random(seed)
     saved = {}
     outdated = set()
     for step in range(25):
-        await run(client, choose(generator, WRITES, generator.randrange(6)))
+        await run(client, choose(generator, writes, generator.randrange(6)))
         if step % 10 == 9:
             (change,) = choose(generator, SCHEMA_CHANGES, 1)
             await client.execute(change)
@@ -204,7 +235,7 @@ async def test_random_operations_are_undone_unless_they_change_the_schema(savepo
         else:
             await savepoints.set(name)
             state = await dump(client)
-            statements = choose(generator, WRITES, 4)
+            statements = choose(generator, writes, 4)
             saved[name] = state, statements, await outcome(client, statements)
 
 
@@ -214,6 +245,42 @@ async def test_each_kind_of_write_is_undone(savepoints, client):
         await client.execute(template.format(n=21))
         assert await savepoints.roll_back("start"), template
         assert await dump(client) == state, template
+
+
+async def test_a_large_table_keeps_its_unchanged_rows_through_many_restores(savepoints, client):
+    untouched = "SELECT ctid, xmin FROM large WHERE id = 1999"
+    generator = random.Random(0)
+    state = await dump(client)
+    refills = 0
+    for rewrite in LARGE_REWRITES:
+        await client.execute(rewrite.format(n=1))
+        assert await savepoints.roll_back("start")
+        assert await savepoints.roll_back("start")  # After an automatic ANALYZE, this reads the refill's own WAL.
+        for statement in choose(generator, LARGE_WRITES, 10):
+            version = await client.fetch(untouched)
+            await client.execute(statement)
+            assert await savepoints.roll_back("start"), statement
+            assert await dump(client) == state, statement
+            refills += await client.fetch(untouched) != version
+    assert refills <= len(LARGE_REWRITES)  # A checkpoint can remove the WAL before it is read.
+
+
+async def test_a_large_table_keeps_its_order_after_inserts(savepoints, client):
+    order = "SELECT array_agg(id) FROM large"
+    saved = await client.fetchval(order)
+    for count in (1, 300, 10_000, 1):
+        await client.execute(f"INSERT INTO large (code) SELECT -n FROM generate_series(1, {count}) n")
+        assert await savepoints.roll_back("start")
+        assert await client.fetchval(order) == saved
+
+
+async def test_deleted_saved_rows_need_a_restart(savepoints, client, instance):
+    await client.execute("DELETE FROM large WHERE id = 1")
+    assert await savepoints.roll_back("start")
+    for path in Path(instance.socket_dir).glob("savepoint-*"):
+        path.unlink()
+    await client.execute("DELETE FROM large WHERE id = 2")
+    assert not await savepoints.roll_back("start")
 
 
 async def test_only_the_changed_tables_are_saved_and_refilled(savepoints, client, instance):
@@ -244,7 +311,7 @@ async def test_the_wal_names_only_the_written_relations_across_segments(client, 
     await client.execute("SELECT FROM orders FOR UPDATE; UPDATE users SET score = 2")
     end = await client.fetchval(position)
     await client.execute("SELECT pg_switch_wal()")
-    numbers = [file.number for file in wal.written_files(start, end)]
+    numbers = [file.number for file in wal.written_blocks(start, end)]
     names = "SELECT relname FROM pg_class WHERE relfilenode = ANY($1) AND relnamespace = 'public'::regnamespace"
     assert {name for (name,) in await client.fetch(names, numbers)} == {"parent", "users"}
 
