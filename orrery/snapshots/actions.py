@@ -13,7 +13,7 @@ from orrery.backup.repository import Repository, read_passphrase
 from orrery.backup.staging import sync_tree
 from orrery.backup.storage import FolderStorage
 from orrery.snapshots import checkpoints, store
-from orrery.snapshots.files import checkpoint_path, checkpoints_dir
+from orrery.snapshots.files import checkpoint_path, checkpoints_dir, require_saved
 from orrery.snapshots.folder import new_snapshot, remove_folder, reporting_damage, unpack
 from orrery.snapshots.store import Snapshot
 from plugin.errors import OperatorError
@@ -113,6 +113,7 @@ def _keeps_checkpoints(state: ClusterState) -> bool:
 
 def _prepare_checkpoint(directory: ClusterDirectory, state: ClusterState, name: str, snapshot: Snapshot) -> list[str]:
     """Unpacks a snapshot for the cluster's current nodes. Returns the services that store data, but not in it."""
+    require_saved(directory, snapshot.checkpoint_id)
     path = checkpoint_path(directory, snapshot.checkpoint_id)
     has_all_nodes = all((path / node).exists() for node in state.nodes)
     if not snapshot.backup and (state.left or not has_all_nodes):

@@ -32,11 +32,24 @@ def checkpoint_path(directory: ClusterDirectory, checkpoint_id: str) -> Path:
     return checkpoints_dir(directory) / checkpoint_id
 
 
+def failure_path(directory: ClusterDirectory, checkpoint_id: str) -> Path:
+    """Returns the file that has the cause if a checkpoint could not be saved."""
+    return checkpoint_path(directory, checkpoint_id) / "failure.txt"
+
+
+def require_saved(directory: ClusterDirectory, checkpoint_id: str) -> None:
+    """Raises OperatorError if a checkpoint could not be saved."""
+    failure = failure_path(directory, checkpoint_id)
+    if failure.exists():
+        raise OperatorError(f"cannot restore {checkpoint_id!r}, because it could not be saved: {failure.read_text()}")
+
+
 def measure_bytes(directory: ClusterDirectory, checkpoint_id: str) -> int:
     """Returns the size of a checkpoint's files. Raises OperatorError if they are missing."""
     path = checkpoint_path(directory, checkpoint_id)
     if not path.is_dir():
         raise OperatorError(f"cannot restore: {path} has been deleted")
+    require_saved(directory, checkpoint_id)
     return sum(file.lstat().st_size for file in path.rglob("*"))
 
 

@@ -40,6 +40,7 @@ from orrery.project.other_servers import all_ports, find_other_clusters
 from orrery.project.port_guard import PortTakenError, reject_other_servers
 from orrery.project.seed import create_resources, run_seed_steps
 from orrery.snapshots.checkpoints import restore_services
+from orrery.snapshots.files import require_saved
 from orrery.snapshots.messages import SavepointRequest
 from orrery.snapshots.store import START
 from orrery.supervision import layout, processes
@@ -438,6 +439,7 @@ class Controller:
         """
         if self._directory.load() is None:
             raise OperatorError("`orrery reset` has deleted the test cluster and its keys; use `Cluster.reset` instead")
+        require_saved(self._directory, START)
         kept = self._services_to_keep(keep)
         self._rules.synchronize()
         with self._directory.locked():

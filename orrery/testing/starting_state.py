@@ -10,13 +10,25 @@ from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES
 from orrery.snapshots.checkpoints import checkpoint_path, save_checkpoint
+from orrery.snapshots.files import failure_path
 from orrery.snapshots.store import START, name_start_checkpoint
+from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 
 
 def save_starting_state(directory: ClusterDirectory, state: ClusterState) -> None:
-    """Makes the running cluster's data the checkpoint START. Raises OperatorError, OSError."""
-    save_checkpoint(directory, state, START, state.services)
+    """Makes the running cluster's data the checkpoint START. If it cannot be copied, only its restore fails.
+
+    Raises OSError.
+    """
+    failure = failure_path(directory, START)
+    failure.unlink(missing_ok=True)
+    try:
+        save_checkpoint(directory, state, START, state.services)
+    except (OperatorError, OSError) as error:
+        shutil.rmtree(failure.parent, ignore_errors=True)
+        failure.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        failure.write_text(str(error))
     saved = _saved_secrets(directory)
     shutil.rmtree(saved, ignore_errors=True)
     saved.mkdir(mode=0o700)

@@ -92,6 +92,17 @@ def test_a_reset_restores_the_seeded_state_without_running_the_files(tmp_path, m
     check_reset("small", tmp_path, monkeypatch)
 
 
+def test_a_seed_with_a_tablespace_starts_and_only_its_restore_fails(tmp_path):
+    write_project(tmp_path, {"a.sql": b"SET allow_in_place_tablespaces = on; CREATE TABLESPACE fast LOCATION ''"})
+    cause = "could not be saved: cannot copy postgres: it has tablespaces"
+    with Cluster(project_dir=tmp_path, profile="small") as cluster:
+        with pytest.raises(ClusterError, match=cause):
+            cluster.reset()
+        command = [sys.executable, "-m", "orrery.main", "snapshot", "restore", "start", "--data-dir", cluster.data_dir]
+        assert cause in subprocess.run(command, capture_output=True, text=True, check=False).stderr
+        assert psql(cluster, "SELECT count(*) FROM pg_tablespace WHERE spcname = 'fast'") == ["1"]
+
+
 def check_reset(profile, tmp_path, monkeypatch):
     """Seeds, changes and resets a cluster. `make postgres-operations` does this with the standard profile."""
     write_project(tmp_path, FILES)
