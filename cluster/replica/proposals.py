@@ -155,6 +155,10 @@ class ProposalQueue(Generic[ResultT]):
                 self.reproposals += 1
         self.waiting = sequences
 
+    def close(self) -> None:
+        """Releases the timer of an empty queue that will get no more commands."""
+        self._timeouts.cancel_timer()
+
     def _on_timeout(self, sequence: int, timeout_s: float) -> None:
         pending = self.pending.get(sequence)
         if pending is None:

@@ -535,6 +535,7 @@ class Replica(Generic[ResultT]):
         self._reads.fail_all(ReplicaStopped, "the replica is stopped")
         for sequence in list(self._proposals.pending):
             self._proposals.fail(sequence, ReplicaStopped("the replica is stopped"))
+        self._proposals.close()
 
     # Internals
 

@@ -34,9 +34,13 @@ class Timeouts(Generic[KeyT]):
     def discard(self, key: KeyT) -> None:
         self._waits.pop(key, None)
 
-    def _set_timer(self, due_s: float) -> None:
+    def cancel_timer(self) -> None:
+        """Cancels the timer, through which the event loop keeps the owner of `on_timeout` in memory."""
         if self._timer is not None:
             self._timer.cancel()
+
+    def _set_timer(self, due_s: float) -> None:
+        self.cancel_timer()
         self._timer_due_s = due_s
         self._timer = self._loop.call_at(due_s, self._expire)
 

@@ -1,6 +1,7 @@
 """Tests, in virtual time, that timeouts with a shared timer expire once, never early, and at most one scan late."""
 
 import asyncio
+import weakref
 
 import pytest
 
@@ -41,3 +42,15 @@ def test_callback_can_extend_a_timeout() -> None:
 
     run_virtually(scenario())
     assert expired_s == pytest.approx([5, 10])
+
+
+async def test_cancelled_timer_does_not_keep_the_callback_in_memory() -> None:
+    def on_timeout(key: str, timeout_s: float) -> None:
+        pass
+
+    reference = weakref.ref(on_timeout)
+    timeouts = Timeouts(on_timeout)
+    timeouts.add("key", 100)
+    timeouts.cancel_timer()
+    del timeouts, on_timeout
+    assert reference() is None
