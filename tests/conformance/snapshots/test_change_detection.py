@@ -1,5 +1,6 @@
 """Changes that no finished request shows, and background writes that are no changes."""
 
+import socket
 import time
 
 import pytest
@@ -8,7 +9,6 @@ from orrery.testing import Cluster
 from orrery_client import LockLost, Locks
 from tests.conformance.clock.apis import TIMEOUT_S, call
 from tests.conformance.clusters import CLUSTER_ORRERY, wait_for
-from tests.unit.free_ports import free_port
 
 
 def test_a_connected_holder_learns_that_a_reset_has_released_its_lock():
@@ -22,15 +22,22 @@ def test_a_connected_holder_learns_that_a_reset_has_released_its_lock():
                 assert grant.token == lost.token
 
 
+@pytest.fixture
+def refusing_address():
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{bound.getsockname()[1]}"
+
+
 @pytest.mark.parametrize(("job", "is_undone"), [("orrery", False), ("shop", True)])
-def test_a_reset_undoes_scrapes_only_if_an_application_was_scraped(job, is_undone):
+def test_a_reset_undoes_scrapes_only_if_an_application_was_scraped(job, is_undone, refusing_address):
     def scrape_times_s():
         response = call("GET", f'{cluster.env["ORRERY_PROMETHEUS_URL"]}/api/v1/query?query=up{{job="{job}"}}[1h]')
         return [time_s for series in response["data"]["result"] for time_s, _ in series["values"]]
 
     settings = {"telemetry.scrape.interval_s": 1}
     if job != "orrery":
-        settings["telemetry.scrape.targets"] = f"{job}=127.0.0.1:{free_port()}"
+        settings["telemetry.scrape.targets"] = f"{job}={refusing_address}"
     with Cluster("telemetry", profile="small", settings=settings, command=CLUSTER_ORRERY) as cluster:
         started_s = time.time()
         wait_for("the target is scraped", lambda: max(scrape_times_s(), default=0) > started_s, TIMEOUT_S)

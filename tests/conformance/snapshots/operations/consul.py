@@ -9,7 +9,9 @@ def _call(apis, method, path, body=None):
 
 def register(apis, name, number):
     check = {"TTL": f"{LIFETIME_S}s", "Status": "passing"}
-    _call(apis, "PUT", "agent/service/register", {"Name": name, "Port": number, "Check": check})
+    # Nothing serves the instance, so the telemetry service must not scrape it.
+    instance = {"Name": name, "Tags": [str(number)], "Meta": {"metrics": "off"}, "Check": check}
+    _call(apis, "PUT", "agent/service/register", instance)
 
 
 def warn(apis, name, number):
@@ -28,7 +30,7 @@ def lock_key(apis, name, number):
 
 def read_health(apis, name, number):
     instances = _call(apis, "GET", f"health/service/{name}")
-    return [(each["Service"]["Port"], [check["Status"] for check in each["Checks"]]) for each in instances]
+    return [(each["Service"]["Tags"], [check["Status"] for check in each["Checks"]]) for each in instances]
 
 
 def read_key(apis, name, number):
