@@ -7,7 +7,7 @@ so a process without sampled requests has no task, timer or connection for traci
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 import grpc
 import grpc.aio
@@ -88,10 +88,11 @@ class SpanExporter:
                     self._addresses.append(check_address(first_endpoint))
         self._tracer.is_enabled = bool(self._addresses)
 
-    def discard(self) -> None:
-        """Drops the spans that have not been exported."""
-        self._tracer.finished.clear()
-        self._batch = []
+    def discard_for(self, restored_services: Container[str]) -> None:
+        """Drops the buffered spans if their destination is being restored, because they precede the restore."""
+        if TELEMETRY_SERVICE_NAME in restored_services:
+            self._tracer.finished.clear()
+            self._batch = []
 
     async def flush(self) -> None:
         """Exports the remaining spans at shutdown, for at most SHUTDOWN_S_MAX seconds."""

@@ -20,7 +20,6 @@ from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.permissions import AUTHENTICATED
 from cluster.pipeline.root_token import RootTokenCheck
 from cluster.service.runner import ServiceRunner
-from cluster.telemetry.span_exporter import TELEMETRY_SERVICE_NAME
 from net.http import HttpError, Response, json_response
 from orrery.snapshots import files
 from orrery.snapshots.messages import NOT_RESTORED, RELEASE_PATH, RESTORE_PATH, SET_PATH, SavepointRequest
@@ -115,9 +114,8 @@ class LiveCluster:
             for runner in self._runners.values():
                 await runner.process.faults.injector.clear_and_wait()
         files.write_marker(self._directory, request.fallback or sources)
-        if TELEMETRY_SERVICE_NAME in sources:
-            for runner in self._runners.values():
-                runner.process.span_exporter.discard()  # Earlier requests must not appear in the restored traces.
+        for runner in self._runners.values():
+            runner.process.span_exporter.discard_for(sources)
         try:
             await self._offset.rewind(self._restored_offset_s(sources))
             suspended = await self._roll_back_or_suspend(sources)
