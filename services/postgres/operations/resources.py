@@ -24,9 +24,13 @@ from services.postgres.server.parameters import UNRECORDED_SESSION
 
 NAME_BYTES_MAX = 63
 _CREATE = r"SELECT format('CREATE {} %I', :'name') WHERE :'name' NOT IN (SELECT {} FROM {}) \gexec"
-_SET_MISSING_PASSWORDS = r"""SELECT format('ALTER ROLE %I PASSWORD %L', rolname, :'default_password')
-FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL AND {} \gexec
+_SHARE_VERIFIER = r"""SELECT coalesce(min(rolpassword), :'default_password') AS default_password
+FROM pg_authid WHERE rolname = current_user AND rolpassword LIKE 'SCRAM%' \gset
 """
+"""Makes the default password a copy of the superuser's verifier, which `instance.superuser_sql` keeps up to date."""
+_SET_MISSING_PASSWORDS = rf"""{_SHARE_VERIFIER}SELECT format('ALTER ROLE %I PASSWORD %L', rolname, :'default_password')
+FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL AND {{}} \gexec
+"""  # noqa: S608
 _CREATE_EXTENSION = 'RESET search_path; CREATE EXTENSION IF NOT EXISTS :"name" CASCADE;'
 """The database's own path selects the extension's schema."""
 _READ_VERIFIER = "SELECT coalesce(rolpassword, 'none') FROM pg_authid WHERE rolname = :'name';"
@@ -183,7 +187,7 @@ def _revert_role(psql: Psql, old: Role, new: Role | None) -> None:
     if old.password and not new.password and not _is_other_password(verifier, old.password):
         options.append("PASSWORD :'default_password'")
     if options:
-        psql.run(f'ALTER ROLE :"name" {" ".join(options)};', name=old.name)
+        psql.run(f'{_SHARE_VERIFIER}ALTER ROLE :"name" {" ".join(options)};', name=old.name)
 
 
 def _is_other_password(verifier: str, password: str) -> bool:

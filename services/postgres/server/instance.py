@@ -292,8 +292,12 @@ def _quote_literal(text: str) -> str:
 
 
 def superuser_sql(name: str, password: str) -> str:
-    """Returns the statements that create or update a superuser."""
+    """Returns the statements that create or update a superuser, and the roles that share its SCRAM verifier."""
     role = _quote_identifier(name)
     create = f"BEGIN IF to_regrole({_quote_literal(role)}) IS NULL THEN CREATE ROLE {role}; END IF; END"
     alter = f"ALTER ROLE {role} SUPERUSER REPLICATION LOGIN PASSWORD {_quote_literal(password)} VALID UNTIL 'infinity'"
-    return f"DO {_quote_literal(create)};\n{alter};\n"
+    verifier = f"(SELECT rolpassword FROM pg_authid WHERE rolname = {_quote_literal(name)})"  # noqa: S608
+    remember = f"SELECT FROM set_config('orrery.verifier', {verifier}, true)"
+    share = f"UPDATE pg_authid SET rolpassword = {verifier} WHERE rolpassword = current_setting('orrery.verifier')"  # noqa: S608
+    # An MD5 verifier is valid only for its own role. In single-user mode, each line is a transaction.
+    return f"DO {_quote_literal(create)};\n{remember}; {alter}; {share} AND {verifier} LIKE 'SCRAM%';\n"

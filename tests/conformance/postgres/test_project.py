@@ -92,6 +92,18 @@ def test_a_reset_restores_the_seeded_state_without_running_the_files(tmp_path, m
     check_reset("small", tmp_path, monkeypatch)
 
 
+def test_the_default_password_of_restored_roles_is_that_of_the_new_cluster(tmp_path, orrery):
+    roles = '["shop", { name = "own", password = "old" }]'
+    settings = '[settings]\n"postgres.password" = "old"'
+    (tmp_path / "orrery.toml").write_text(f'services = ["postgres"]\n[create]\nroles = {roles}\n{settings}')
+    assert orrery("run", "--keep-on-failure", "--", "false").returncode == 1
+    (snapshot,) = tmp_path.rglob("failed-*")
+    login = f"{find_installation().program('psql')} -XAtwc 'SELECT current_user'"
+    script = f"echo $PGPASSWORD; {login} -U shop; PGPASSWORD=old {login} -U own; ! PGPASSWORD=old {login} -U shop"
+    result = orrery("run", "--from", str(snapshot), "--set=postgres.password=new", "--", "sh", "-ec", script)
+    assert (result.returncode, result.stdout.split()) == (0, ["new", "shop", "own"]), result.stderr
+
+
 def test_a_seed_with_a_tablespace_starts_and_only_its_restore_fails(tmp_path):
     write_project(tmp_path, {"a.sql": b"SET allow_in_place_tablespaces = on; CREATE TABLESPACE fast LOCATION ''"})
     cause = "could not be saved: cannot copy postgres: it has tablespaces"
