@@ -13,7 +13,7 @@ from orrery.backup.repository import Repository, read_passphrase
 from orrery.backup.staging import sync_tree
 from orrery.backup.storage import FolderStorage
 from orrery.snapshots import checkpoints, store
-from orrery.snapshots.files import checkpoint_path, checkpoints_dir, require_saved
+from orrery.snapshots.files import checkpoint_path, checkpoints_dir, require_saved, require_space_to_unpack
 from orrery.snapshots.folder import new_snapshot, remove_folder, reporting_damage, unpack
 from orrery.snapshots.store import Snapshot
 from plugin.errors import OperatorError
@@ -101,7 +101,7 @@ def _save_before_restore(directory: ClusterDirectory, state: ClusterState) -> st
     except OperatorError as error:
         raise OperatorError(
             f"nothing was restored, because the current data cannot be saved as {store.BEFORE_RESTORE}: {error}\n"
-            "`orrery up` starts the nodes that are down. `orrery reset` deletes the data, and keeps the snapshots."
+            "If nodes are down, `orrery up` starts them. `orrery reset` deletes the data, and keeps the snapshots."
         ) from error
     return snapshot.checkpoint_id
 
@@ -129,6 +129,8 @@ def _prepare_checkpoint(directory: ClusterDirectory, state: ClusterState, name: 
             if missing := [service for service in manifest.services if service not in state.services]:
                 names = ",".join(missing)
                 raise OperatorError(f"{name} has data of {names}; run `orrery up --services {names}` first", code=2)
+            records = [manifest.services.get(node.service) for node in state.nodes.values()]
+            require_space_to_unpack(directory, sum(record.size for record in records if record))
             unfinished.mkdir(mode=0o700, parents=True)
             asyncio.run(unpack(repository, manifest, state, unfinished))
         kept = [each for each in state.services if SERVICES[each].stores_data and each not in manifest.services]

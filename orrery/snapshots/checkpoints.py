@@ -52,8 +52,9 @@ def save_checkpoint(
     directory: ClusterDirectory, state: ClusterState, checkpoint_id: str, services: Collection[str]
 ) -> None:
     """Adds services of a running cluster to a checkpoint, or replaces them in it. Their connections stay open."""
-    _call_live_cluster(directory, state, SET_PATH, SavepointRequest(dict.fromkeys(services, checkpoint_id)))
     path = checkpoint_path(directory, checkpoint_id)
+    files.require_space_to_save(directory, state, path)
+    _call_live_cluster(directory, state, SET_PATH, SavepointRequest(dict.fromkeys(services, checkpoint_id)))
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     remaining = {name for name, node in state.nodes.items() if node.service in services}
     for service in services_with_module("operations.template"):

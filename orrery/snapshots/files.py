@@ -4,8 +4,10 @@ A restore maps services to checkpoints. While the marker exists, the nodes' data
 any node first gives them the files that the marker names.
 """
 
+import os
 import shutil
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -19,6 +21,8 @@ from runtime.platform import sync_directory
 
 RESTORE_STEP = register("snapshots.restore_step")
 """The failpoint between any two steps of a restore."""
+SERVERS_RESERVE_BYTES = 100 << 20
+"""The space that a copy leaves to the running servers. A database stops if it cannot allocate a segment of its log."""
 _MARKER = "restoring.json"
 
 
@@ -50,16 +54,43 @@ def measure_bytes(directory: ClusterDirectory, checkpoint_id: str) -> int:
     if not path.is_dir():
         raise OperatorError(f"cannot restore: {path} has been deleted")
     require_saved(directory, checkpoint_id)
-    return sum(file.lstat().st_size for file in path.rglob("*"))
+    return _tree_bytes(path)
+
+
+def _tree_bytes(path: Path) -> int:
+    size_bytes = 0
+    for folder, _, names in os.walk(path):
+        for name in names:
+            with suppress(FileNotFoundError):  # A running node has deleted it.
+                size_bytes += os.lstat(f"{folder}/{name}").st_size
+    return size_bytes
 
 
 def require_free_space(directory: ClusterDirectory, size_bytes: int) -> None:
     """Raises OperatorError unless the disk could hold a copy of the checkpoint."""
-    free_bytes = shutil.disk_usage(directory.root / "data").free
+    _require_bytes(directory.root / "data", size_bytes, "nothing was restored")
+
+
+def require_space_to_unpack(directory: ClusterDirectory, size_bytes: int) -> None:
+    """Raises OperatorError unless the disk could hold a new checkpoint, and the servers keep running."""
+    _require_bytes(checkpoints_dir(directory), size_bytes + SERVERS_RESERVE_BYTES, "nothing was changed")
+
+
+def require_space_to_save(directory: ClusterDirectory, state: ClusterState, target: Path) -> None:
+    """Raises OperatorError unless the cluster's data could be copied to `target`, and the servers keep running."""
+    data = directory.root / "data"
+    copies = 2 if state.profile == "small" else 1  # The savepoints store the data again.
+    _require_bytes(target, copies * _tree_bytes(data) + SERVERS_RESERVE_BYTES, "nothing was saved")
+    _require_bytes(data, SERVERS_RESERVE_BYTES, "nothing was saved")
+
+
+def _require_bytes(path: Path, size_bytes: int, outcome: str) -> None:
+    while not path.exists():
+        path = path.parent
+    free_bytes = shutil.disk_usage(path).free
     if free_bytes < size_bytes:
         raise OperatorError(
-            f"the disk is full: a restore needs {size_bytes:,} free bytes in {directory.root}, and there are"
-            f" {free_bytes:,}; nothing was restored"
+            f"the disk is full: {size_bytes:,} free bytes are needed in {path}, and there are {free_bytes:,}; {outcome}"
         )
 
 

@@ -19,6 +19,7 @@ from orrery.backup.repository import MANIFESTS, Repository
 from orrery.backup.restoring import missing_settings, restore_nodes
 from orrery.backup.retention import collect_garbage, remove_backups
 from orrery.backup.storage import FolderStorage
+from orrery.snapshots.files import require_space_to_save
 from orrery.snapshots.store import RECORD_FILE, Snapshot, write_record
 from plugin.backup.files import DamagedBackup
 from plugin.errors import OperatorError
@@ -40,6 +41,7 @@ def new_snapshot(directory: ClusterDirectory, path: Path, passphrase: bytes | No
     # With `--data-dir .`, an application may have a folder of this name.
     if not (path / MANIFESTS).exists() and not (path / RECORD_FILE).exists() and any(path.glob("[!.]*")):
         raise OperatorError(f"{path} has files that Orrery did not create; choose another name", code=2)
+    require_space_to_save(directory, directory.require_state(), path)
     try:
         for folder in (path.parent.parent, path.parent, path):
             folder.mkdir(mode=0o700, exist_ok=True)

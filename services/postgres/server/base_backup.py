@@ -2,6 +2,7 @@
 
 import asyncio
 import secrets
+import shutil
 import subprocess
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -19,6 +20,8 @@ from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 from services.postgres.server.unlogged import exported_rows
 
 Context: TypeAlias = "grpc.aio.ServicerContext[object, object]"
+FREE_BYTES_MIN = 64 << 20
+"""Space for four WAL segments. A backup starts new ones, and the server stops if it cannot allocate them."""
 
 
 class BaseBackupService(BackupTimeRecorder):
@@ -40,6 +43,9 @@ class BaseBackupService(BackupTimeRecorder):
     async def Read(self, request: pb.ReadSnapshotRequest, context: Context) -> AsyncIterator[pb.SnapshotPiece]:  # noqa: N802
         """Yields a tar archive with its WAL. The status is UNAVAILABLE if a repetition can succeed on any member."""
         await self._root.check_call(context)
+        if shutil.disk_usage(self._instance.node_dir).free < FREE_BYTES_MIN:
+            message = f"the disk is full: the server needs {FREE_BYTES_MIN:,} free bytes in {self._instance.node_dir}"
+            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, message)
         try:
             async with self._instance.connect() as connection, AsyncExitStack() as stack:
                 await _prepare(connection, context)

@@ -10,7 +10,8 @@ from contextlib import closing
 import pytest
 
 from orrery.backup.storage import FolderStorage
-from orrery.snapshots.actions import save_snapshot
+from orrery.snapshots.actions import restore_snapshot, save_snapshot
+from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
 from tests.conformance.backup.commands import (
     SERVICES,
@@ -97,6 +98,18 @@ def test_a_save_on_a_full_disk_leaves_the_snapshots_as_they_were(folder, monkeyp
     with pytest.raises(OSError, match="No space"):
         save_snapshot(ClusterDirectory(str(folder)), name)
     assert files(folder / "snapshots") == earlier
+
+
+@pytest.mark.parametrize("action", [save_snapshot, restore_snapshot])
+def test_a_nearly_full_disk_is_reported_before_anything_is_written(folder, monkeypatch, action):
+    write_everywhere(environment(folder), b"unsaved")
+    earlier = files(folder / "snapshots")
+    usage = shutil.disk_usage(folder)._replace(free=5 << 20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    with pytest.raises(OperatorError, match="the disk is full"):
+        action(ClusterDirectory(str(folder)), "seeded")
+    assert files(folder / "snapshots") == earlier
+    assert_everywhere(environment(folder), b"unsaved")
 
 
 def test_a_failed_run_starts_again_elsewhere_without_its_seed_steps(tmp_path, monkeypatch):
