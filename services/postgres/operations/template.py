@@ -17,6 +17,10 @@ _WAL = "pg_wal"
 _UNREPLAYABLE_POSITION = """SELECT pg_current_wal_insert_lsn()
 WHERE current_setting('full_page_writes') = 'off' OR current_setting('wal_level') = 'minimal';"""
 """Returns the WAL position only if the WAL cannot repair the files that are copied during a write."""
+_NEEDED_SEGMENTS = """SELECT pg_walfile_name(least(redo_lsn, (SELECT min(restart_lsn) FROM pg_replication_slots))),
+pg_walfile_name(pg_current_wal_insert_lsn()) FROM pg_control_checkpoint();"""
+_SEGMENT_PATTERN = 24 * "[0-9A-F]"
+_TIMELINE_DIGITS = 8
 
 
 def save_template(directory: ClusterDirectory, variables: Mapping[str, str], copies: Mapping[str, Path]) -> None:
@@ -53,7 +57,7 @@ def _copy_files(psql: Psql, data: Path, copy: Path) -> None:
         control = read_server_file(data / "global" / "pg_control")
         try:
             mirror(data, copy, excluded=[_WAL])
-            mirror(data / _WAL, copy / _WAL)
+            _copy_wal(psql, data / _WAL, copy / _WAL)
         except FileNotFoundError as error:
             problem = f"the server has removed {error.filename}"
             continue
@@ -66,3 +70,12 @@ def _copy_files(psql: Psql, data: Path, copy: Path) -> None:
         else:
             return
     raise OperatorError(f"cannot copy postgres, because meanwhile {problem}; pause its clients, and try again")
+
+
+def _copy_wal(psql: Psql, wal: Path, copy: Path) -> None:
+    """Copies the WAL that the recovery and the slots need. The server keeps up to `max_wal_size` more for reuse."""
+    first, last = (name[_TIMELINE_DIGITS:] for name in psql.run(_NEEDED_SEGMENTS).split("|"))
+    unneeded = [each.name for each in wal.glob(_SEGMENT_PATTERN) if not first <= each.name[_TIMELINE_DIGITS:] <= last]
+    mirror(wal, copy, excluded=unneeded)
+    for name in unneeded:
+        (copy / name).unlink(missing_ok=True)  # An earlier copy may have it.

@@ -164,6 +164,17 @@ def test_a_connection_survives_a_reset_unless_the_schema_has_changed(tmp_path):
         assert psql(cluster, "SELECT count(*) FROM t") == ["0"]
 
 
+@pytest.mark.parametrize(("slot", "segments"), [("", 1), ("pg_create_logical_replication_slot('s', 'pgoutput')", 3)])
+def test_a_checkpoint_has_only_the_wal_that_it_needs(tmp_path, slot, segments):
+    seed = f"CREATE TABLE t (); SELECT {slot};" + 2 * "INSERT INTO t SELECT; SELECT pg_switch_wal();"
+    write_project(tmp_path, {"a.sql": seed.encode()})
+    with Cluster(project_dir=tmp_path) as cluster:
+        assert len(list(Path(cluster.data_dir, "config").glob("**/pg_wal/0*"))) == segments
+        psql(cluster, "DROP TABLE t")
+        cluster.reset()
+        assert psql(cluster, "SELECT count(*) FROM t") == ["2"]
+
+
 def test_the_rows_of_an_unlogged_table_survive_a_reset(tmp_path):
     write_project(tmp_path, {"a.sql": b"CREATE UNLOGGED TABLE t AS SELECT 7"})
     with Cluster(project_dir=tmp_path) as cluster:
