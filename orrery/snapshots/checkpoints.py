@@ -63,6 +63,7 @@ def save_checkpoint(
             variables = client_variables_with_secrets(directory, state)
             import_service_module(service, "operations.template").save_template(directory, variables, copies)
             for name, copy in copies.items():
+                copy.mkdir(mode=0o700, exist_ok=True)  # That of a replica stays empty.
                 (copy / OFFSET_FILE).unlink(missing_ok=True)
                 with suppress(FileNotFoundError):
                     shutil.copy(directory.data_path(name) / OFFSET_FILE, copy / OFFSET_FILE)
