@@ -88,6 +88,10 @@ class Service(Generic[ConfigT]):
         """Returns a number that grows whenever the service's data may have changed."""
         return self.process.clock_offset.move_count
 
+    def hand_over(self) -> object:
+        """Returns `Process.handover` for the instance that follows a restore. The clients are still connected."""
+        return None
+
     def stays_member_after_stop(self) -> bool:
         """Returns whether the cluster still expects this process after it stops. If so, it stays in the registry."""
         return False

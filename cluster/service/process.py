@@ -125,6 +125,8 @@ class Process:
         """The reason that clients are redirected to other processes, set by `redirect_clients`."""
         self.colocation: StartupCoordinator | None = None
         """The coordinator of the services that share the operating system process, or None if there are no others."""
+        self.handover: object = None
+        """The result of `Service.hand_over` of the instance that the last restore has stopped."""
         self.admin_pages: dict[str, Handler] = {}
         self.tracer = Tracer(runtime.clock, runtime.random)
         """The recorder of this process's own spans, for listeners that the service creates itself."""

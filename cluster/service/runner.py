@@ -236,6 +236,7 @@ class ServiceRunner(Generic[ConfigT]):
     async def _stop_serving(self) -> None:
         """The counterpart of `_shut_down` for a suspension, which the other nodes must not notice."""
         self._is_open = False
+        self.process.handover = self.service.hand_over()
         self._idle_connections = [connections.detach_idle() for connections in self.process.http_connections]
         await _stop_ports(self.process.ports)
         await self.service.finish()

@@ -61,7 +61,7 @@ class CodecConnection(asyncio.BufferedProtocol):
     """
 
     transport: asyncio.Transport
-    _codec: Codec[Any]
+    codec: Codec[Any]
 
     def __init__(self, port: Listener) -> None:
         self._port = port
@@ -111,7 +111,7 @@ class CodecConnection(asyncio.BufferedProtocol):
         if isinstance(peer, tuple) and len(peer) >= 2:
             self.host = str(peer[0])
             self.peer = join_address(self.host, peer[1])
-        self._codec = self._port.new_codec(self)
+        self.codec = self._port.new_codec(self)
         self._port.connections[self] = None
         self._port.silent_connections[self] = None
         loop = asyncio.get_running_loop()
@@ -119,7 +119,7 @@ class CodecConnection(asyncio.BufferedProtocol):
         self._task = loop.create_task(self._serve_requests(), name=f"{self._port.unknown.protocol.name}-connection")
 
     def eof_received(self) -> bool:
-        stays_open = self._codec.supports_half_close and self.transport.can_write_eof()  # TLS has no half-close.
+        stays_open = self.codec.supports_half_close and self.transport.can_write_eof()  # TLS has no half-close.
         if stays_open:
             self.close_gracefully()
         return stays_open
@@ -138,12 +138,12 @@ class CodecConnection(asyncio.BufferedProtocol):
         self._writable.set()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._codec.reader.get_buffer()
+        return self.codec.reader.get_buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
         self._last_active_s = asyncio.get_running_loop().time()
         self._port.silent_connections.pop(self, None)
-        reader = self._codec.reader
+        reader = self.codec.reader
         previous_partial_bytes = reader.partial_bytes
         if not previous_partial_bytes:
             self._partial_since_s = self._last_active_s
@@ -173,7 +173,7 @@ class CodecConnection(asyncio.BufferedProtocol):
         """Returns the bytes received of the partial request and its age in seconds. The age is 0 while the server has
         paused reading.
         """
-        return self._codec.reader.partial_bytes, 0.0 if self._is_paused else now_s - self._partial_since_s
+        return self.codec.reader.partial_bytes, 0.0 if self._is_paused else now_s - self._partial_since_s
 
     def idle_s(self, now_s: float) -> float:
         """Returns the seconds since the last activity, or 0 while requests are in progress."""
@@ -202,7 +202,7 @@ class CodecConnection(asyncio.BufferedProtocol):
         self._is_draining = False
         self._port.remove_connection(self)
         self._release_held_bytes()
-        self._codec.close()
+        self.codec.close()
         if self._task is not None:
             self._task.cancel()
             self._task = None  # Its frames would keep the connection and a response alive.
@@ -221,7 +221,7 @@ class CodecConnection(asyncio.BufferedProtocol):
         if self.transport.is_closing():
             return
         queued_requests = len(self._queued_frames)
-        complete_bytes = self._held_bytes - self._codec.reader.partial_bytes
+        complete_bytes = self._held_bytes - self.codec.reader.partial_bytes
         is_connection_full = queued_requests >= QUEUED_REQUESTS_MAX or complete_bytes >= QUEUED_BYTES_MAX
         must_wait_for_port = queued_requests > 0 and self._port.held_bytes > HELD_BYTES_MAX
         is_full = is_connection_full or must_wait_for_port
@@ -239,7 +239,7 @@ class CodecConnection(asyncio.BufferedProtocol):
 
         The steps of a request are not separate methods, because each coroutine adds to the cost of every request.
         """
-        codec = self._codec
+        codec = self.codec
         loop = asyncio.get_running_loop()
         try:
             while self._is_draining or not self.transport.is_closing():
@@ -304,7 +304,7 @@ class CodecConnection(asyncio.BufferedProtocol):
             self._stop_serving()
 
     def _may_next_overlap(self) -> bool:
-        return bool(self._queued_frames) and self._codec.may_overlap(self._queued_frames[0])
+        return bool(self._queued_frames) and self.codec.may_overlap(self._queued_frames[0])
 
     def _stop_serving(self) -> None:
         """Cancels the pending responses and closes the connection, as the last step of the serving task."""
@@ -321,8 +321,8 @@ class CodecConnection(asyncio.BufferedProtocol):
         """Reports the requests that a closed connection has received but not started."""
         for _ in range(min(len(self._queued_frames), CANCELLED_BATCH_REQUESTS)):
             frame = self._queued_frames.popleft()
-            request = self._codec.describe(frame)
-            self._codec.record_cancellation(frame, request)
+            request = self.codec.describe(frame)
+            self.codec.record_cancellation(frame, request)
             request.finish(CANCELLED)
         if self._queued_frames:
             asyncio.get_running_loop().call_soon(self._cancel_queued_requests)
@@ -337,7 +337,7 @@ class CodecConnection(asyncio.BufferedProtocol):
         if ready.cancelled():
             request.outcome = CANCELLED
         elif (error := ready.exception()) is not None:
-            self._codec.record_error(request, error)
+            self.codec.record_error(request, error)
         request.finish(request.outcome)
         self._adjust_held_bytes(-size)
         self._update_backpressure()
@@ -346,7 +346,7 @@ class CodecConnection(asyncio.BufferedProtocol):
             if response.cancelled() or self.transport.is_closing():
                 continue
             if (error := response.exception()) is not None:
-                self._codec.close_after_error(self, error)
+                self.codec.close_after_error(self, error)
             elif (parts := response.result()) is not None:
                 self.transport.writelines(parts)
 

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
+from typing import cast
 
 from cluster.aws.regions import SEPARATE_REGIONS
 from cluster.jobs import Work, spawn_job
@@ -64,6 +65,7 @@ from services.broker.config import BrokerConfig
 from services.broker.groups.coordinator import GroupCoordinator
 from services.broker.groups.group import GroupSettings
 from services.broker.groups.stalls import StallDetector
+from services.broker.handover import Handover
 from services.broker.metrics import GroupMetrics, KafkaMetrics, TopicMetrics, TransactionMetrics
 from services.broker.node import BrokerNode
 from services.broker.permissions import PERMISSIONS
@@ -114,6 +116,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         """The tasks whose failure stops the process."""
         self._jobs: dict[str, Work] = {}
         self._copy_limiter = CopyRateLimiter(config.broker.copy_bytes_per_s)
+        self._handover = cast("Handover | None", process.handover)
 
     def settings_for_last_group(self, group: int) -> Mapping[str, object]:
         return {"broker.shards": group - CATALOG_GROUP}
@@ -121,6 +124,8 @@ class BrokerService(ReplicatedService[BrokerConfig]):
     async def open(self) -> None:
         await super().open()
         runtime = self.process.runtime
+        if self._handover is not None:
+            self.host.raft.last_used_term = self._handover.term
         catalog = Catalog()
         shards = []
         catalog_storage = await self._open_shard_storage(CATALOG_GROUP)
@@ -158,8 +163,14 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         )
         self._node = node
         offset_recovery = OffsetRecovery(node)
+
+        async def before_serving() -> None:
+            await offset_recovery.complete()
+            if self._handover is not None:
+                await self._handover.complete(node)
+
         for shard in shards:
-            shard.before_serving = offset_recovery.complete
+            shard.before_serving = before_serving
         self._tasks |= {f"leadership-{shard.number}": shard.watch_leadership for shard in (catalog_shard, *shards)}
         self._add_apis(node)
 
@@ -368,10 +379,18 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         behind = [other.name for other in remaining if broker_ids.get(other.id) not in complete_brokers]
         return f"{', '.join(behind)} must have all records first" if behind else ""
 
+    def hand_over(self) -> Handover:
+        assert self._node is not None
+        ports = [port for port in self.process.ports if isinstance(port, KafkaPort)]
+        client_ids = {client_id for port in ports for client_id in port.member_client_ids()}
+        return Handover(self._node, client_ids)
+
     def checks(self) -> list[Check]:
         node = self._node
         if node is None:
             return []
+        if self._handover is not None and not self._handover.is_complete:
+            return [Check("started", False, "a snapshot is being restored")]
         return [*super().checks(), self._registration_check(node.id in node.catalog.brokers)]
 
     @staticmethod

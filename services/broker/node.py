@@ -13,6 +13,7 @@ from runtime import Clock, Randomness
 from services.broker.backup_hold import BackupHold
 from services.broker.catalog import ERROR_MESSAGES, AddPartitions, BrokerRecord, Catalog, CreateTopic, Topic
 from services.broker.errors import ErrorAndMessage, ErrorCode
+from services.broker.groups.former_members import FormerMembers
 from services.broker.shard.partitions import Partition
 from services.broker.shard.shard import DataShard, Shard
 from services.broker.topics.placement import replica_set_of
@@ -47,6 +48,7 @@ class BrokerNode:
     copying: dict[int, Collection[str]] = field(default_factory=dict)
     """The logs that each broker is still copying, by broker ID. May be a few seconds stale."""
     backup_hold: BackupHold = field(default_factory=BackupHold)
+    former_members: FormerMembers = field(default_factory=FormerMembers)
     topic_defaults: Mapping[str, str] = field(default_factory=dict)
     """The settings that are added to a topic's configuration unless it has them."""
 
@@ -90,6 +92,15 @@ class BrokerNode:
             return 0
         partition = self.shards[catalog_topic.shards[number]].partitions.get(catalog_topic.id, number)
         return partition.log.end if partition is not None else 0
+
+    def end_before_leadership(self, topic: str, number: int) -> int:
+        """Returns the log end offset that a partition had when its current leader epoch began."""
+        if number not in self.partition_numbers(topic):
+            return 0
+        catalog_topic = self.catalog.topics[topic]
+        shard = self.shards[catalog_topic.shards[number]]
+        partition = shard.partitions.get(catalog_topic.id, number)
+        return 0 if partition is None else partition.end_offset_for_epoch(shard.leadership.term - 1).start
 
     def partition_numbers(self, topic: str) -> range:
         """Returns the numbers of a topic's partitions. A missing topic has none."""

@@ -185,6 +185,11 @@ class Raft:
         """Starts an election without waiting for the election timeout. Does nothing if the member is not eligible."""
         election.maybe_campaign(self._core)
 
+    def skip_to_term(self, term: int) -> None:
+        """Becomes a follower in `term` if that is later than the current term, as after a message with that term."""
+        if term > self._core.term:
+            self._core.become_follower(term, NO_NODE)
+
     def propose(self, commands: Sequence[bytes]) -> None:
         """Appends commands (leader) or forwards them (follower). Raises ProposalDropped, which is definite.
 

@@ -48,6 +48,8 @@ class RaftHost(HostLoop):
         super().__init__(member_id, transport, runtime.clock, options, opened.wal)
         self.incarnation = opened.incarnation
         """A number that increases with every process start on this data directory, and every returning group."""
+        self.last_used_term = 0
+        """A term that the log may have lost in a restore. A group that is added with one voter continues after it."""
         self.wal = opened.wal
         self.tombstones = opened.tombstones
         self.store = SnapshotStore(runtime.disk, f"{directory}/snapshots")
@@ -118,6 +120,7 @@ class RaftHost(HostLoop):
         configuration = group.core.configuration
         if configuration.voters == {self.member_id} and not configuration.voters_outgoing:
             # The only voter need not wait for an election timeout.
+            group.core.skip_to_term(self.last_used_term)
             group.core.campaign()
         self.schedule(group)
         return group

@@ -18,10 +18,12 @@ from services.broker.errors import ErrorCode
 from services.broker.groups.coordinator import CLIENT_ID_CHARACTERS_MAX
 from services.broker.wire.codec import MalformedMessage
 from services.broker.wire.messages.connection import SaslAuthenticateRequest
+from services.broker.wire.messages.groups import ConsumerGroupHeartbeatRequest, HeartbeatRequest, JoinGroupRequest
 
 log = logging.getLogger(__name__)
 
 SASL_AUTHENTICATE = SaslAuthenticateRequest.api.key
+MEMBER_APIS = frozenset(kind.api.key for kind in (JoinGroupRequest, HeartbeatRequest, ConsumerGroupHeartbeatRequest))
 
 
 class KafkaCodec(Codec[KafkaClientRequest]):
@@ -36,6 +38,8 @@ class KafkaCodec(Codec[KafkaClientRequest]):
         self._client = client
         self._session = client.session
         self._peer = peer
+        self.member_request: KafkaClientRequest | None = None
+        """The last request that a group's member has sent on this connection."""
 
     def _api_key(self, frame: memoryview) -> int:
         if self._session is not None and self._session.expects_token:
@@ -45,6 +49,8 @@ class KafkaCodec(Codec[KafkaClientRequest]):
     def describe(self, frame: memoryview) -> KafkaClientRequest:
         key = self._api_key(frame)
         request = KafkaClientRequest(self._operations, key, self._peer)
+        if key in MEMBER_APIS:
+            self.member_request = request
         if self._session is not None:
             self._session.start_request(request, key)
         return request

@@ -35,6 +35,8 @@ FINAL_EPOCH = -1
 """The fetch session epoch of a request that uses no fetch session."""
 INITIAL_EPOCH = 0
 """The fetch session epoch of a request that opens a fetch session."""
+WITHHELD_MS = 50
+"""The pause between the fetches of a member that must rejoin its group after a restore."""
 _INT32_MAX = (1 << 31) - 1
 
 _UNKNOWN = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
@@ -68,6 +70,10 @@ class FetchApi:
         """Topic names by ID. Newer clients fetch by ID, for many topics at a time."""
 
     async def fetch(self, request: FetchRequest, call: RequestContext) -> FetchResponse:
+        if self._node.former_members.must_rejoin(call.client_id):
+            # Clients expect a throttled response to be empty (KIP-219).
+            await asyncio.sleep(WITHHELD_MS / 1000)
+            return FetchResponse(throttle_time_ms=WITHHELD_MS)
         owner = "" if call.session is None else call.session.user_name
         session = await self._resolve_session(request, owner, call.pacer)
         if isinstance(session, ErrorCode):

@@ -40,7 +40,7 @@ class GroupOffsetsApi:
     async def commit(self, request: OffsetCommitRequest, call: RequestContext) -> OffsetCommitResponse:
         command = CommitOffsets(request.group_id, request.generation_id_or_member_epoch, {})
         expires_ms = 0 if request.retention_time_ms < 0 else self._node.now_ms() + request.retention_time_ms
-        errors = await self._commit_offsets(command, request, expires_ms, call.pacer)
+        errors = await self._commit_offsets(command, request, expires_ms, call)
         return OffsetCommitResponse(topics=await call.pacer.partition_errors(request.topics, errors))
 
     async def commit_in_transaction(
@@ -50,7 +50,7 @@ class GroupOffsetsApi:
         command = CommitOffsets(
             request.group_id, request.generation_id, {}, request.producer_id, request.producer_epoch
         )
-        errors = await self._commit_offsets(command, request, 0, call.pacer)
+        errors = await self._commit_offsets(command, request, 0, call)
         return TxnOffsetCommitResponse(topics=await call.pacer.partition_errors(request.topics, errors))
 
     async def _commit_offsets(
@@ -58,9 +58,10 @@ class GroupOffsetsApi:
         command: CommitOffsets,
         request: OffsetCommitRequest | TxnOffsetCommitRequest,
         expires_ms: int,
-        pacer: RequestPacer,
+        call: RequestContext,
     ) -> Callable[[str, int], ErrorCode]:
         """Adds the request's offsets to `command` and proposes it. Returns a lookup of each partition's error code."""
+        pacer = call.pacer
         rejected: dict[tuple[str, int], ErrorCode] = {}
         await self._node.refresh_catalog_if_unknown(
             (topic.name, partition.partition_index) for topic in request.topics for partition in topic.partitions
@@ -86,6 +87,8 @@ class GroupOffsetsApi:
             self._coordinator.check_group_limit(command.group)
             group = self._coordinator.get_group(command.group)
             error = self._validate_commit(group, command, request)
+            if command.generation < 0 and (command.group, call.client_id) in self._node.former_members.awaited:
+                error = ErrorCode.UNKNOWN_MEMBER_ID  # aiokafka commits its positions as a non-member before it rejoins.
             if isinstance(group, ModernGroup):
                 topics = group.without_recreated_topics(request.member_id, command.topics)
                 command = replace(command, topics=topics, member_id=request.member_id)
@@ -140,12 +143,12 @@ class GroupOffsetsApi:
         if call.version >= 8:
             requested = {group.group_id: group async for group in call.pacer.each(request.groups)}
             groups = [
-                await self._fetch_group_offsets(group, request.require_stable, call.pacer)
+                await self._fetch_group_offsets(group, request.require_stable, call)
                 async for group in call.pacer.each(requested.values())
             ]
             return OffsetFetchResponse(groups=groups)
         group_request = OffsetFetchRequest.Group(request.group_id, topics=request.topics)
-        group = await self._fetch_group_offsets(group_request, request.require_stable, call.pacer)
+        group = await self._fetch_group_offsets(group_request, request.require_stable, call)
         if group.error_code and call.version < 2:
             # These versions have no top-level error code.
             group.topics = await call.pacer.map_partitions(
@@ -154,8 +157,9 @@ class GroupOffsetsApi:
         return OffsetFetchResponse(topics=group.topics, error_code=group.error_code)
 
     async def _fetch_group_offsets(
-        self, request: OffsetFetchRequest.Group, require_stable: bool, pacer: RequestPacer
+        self, request: OffsetFetchRequest.Group, require_stable: bool, call: RequestContext
     ) -> OffsetFetchResponse.Group:
+        pacer = call.pacer
         name = request.group_id
         response = OffsetFetchResponse.Group(request.group_id)
         try:
@@ -186,6 +190,7 @@ class GroupOffsetsApi:
         requested = request.topics
         if requested is None:
             requested = [TopicPartitions(topic, list(offsets[topic])) async for topic in pacer.each(offsets)]
+        was_member = self._node.former_members.on_offset_fetch(name, call.client_id)
 
         def describe(topic: str, number: int) -> OffsetFetchPartition:
             if (topic, number) in unstable:
@@ -196,6 +201,8 @@ class GroupOffsetsApi:
                 result.committed_offset = offset.offset
                 result.committed_leader_epoch = offset.leader_epoch
                 result.metadata = offset.metadata
+            elif was_member:
+                result.committed_offset = self._node.end_before_leadership(topic, number)
             return result
 
         distinct = await _distinct_partitions(requested, pacer)

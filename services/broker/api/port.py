@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from functools import partial
+from typing import cast
 
 from cluster.stream.codec import ClientConnection
 from cluster.stream.codec_port import CodecPort
@@ -44,6 +45,11 @@ class KafkaPort(CodecPort):
         self._frame_max = frame_max
         self._new_session = new_session
         self._published_address_file = published_address_file
+
+    def member_client_ids(self) -> set[str]:
+        """Returns the client IDs of the groups' members that are connected."""
+        requests = (cast("KafkaCodec", connection.codec).member_request for connection in self.connections)
+        return {request.client_id for request in requests if request is not None}
 
     def _new_codec(self, connection: ClientConnection) -> KafkaCodec:
         reader = FrameReader(self._frame_max)

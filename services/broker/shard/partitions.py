@@ -147,8 +147,13 @@ class Partition:
         self.producers.on_log_start_advanced(needed)
 
     def end_offset_for_epoch(self, epoch: int) -> EpochEntry:
-        """Returns the largest leader epoch not above `epoch`, and the offset at which it ends (KIP-101)."""
-        result = EpochEntry(-1, -1)
+        """Returns the largest leader epoch not above `epoch`, and the offset at which it ends (KIP-101).
+
+        As in Kafka, an epoch that precedes all records ends where they begin.
+        """
+        if epoch < 0:
+            return EpochEntry(-1, -1)
+        result = EpochEntry(epoch, self.epochs[0].start if self.epochs else self.log.end)
         # An epoch ends where the next one starts, and the last one at the end of the log.
         ends = [entry.start for entry in self.epochs[1:]]
         ends.append(self.log.end)
@@ -399,6 +404,15 @@ class EndTransaction(PartitionsCommand[None], tag="EndTransaction"):
             )
             if needs_marker:
                 partition.append(memoryview(marker), parse_header_at(marker), self.now_ms)
+
+
+class ForgetProducers(PartitionsCommand[None], tag="ForgetProducers"):
+    """Removes the producers without an open transaction, so that their next batches may have any sequence number."""
+
+    def apply(self, state: Partitions) -> None:
+        for partition in state:
+            producers = partition.producers
+            producers.known = {number: producer for number, producer in producers.known.items() if producer.is_open}
 
 
 class AbortOpenTransactions(PartitionsCommand[None], tag="AbortOpenTransactions"):

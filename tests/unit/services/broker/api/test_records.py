@@ -413,7 +413,8 @@ def test_offset_for_leader_epoch_returns_end_offset() -> None:
             assert now > first
             assert await end_of(first) == (first, 2)
             assert await end_of(now) == (now, 3)
-            assert await end_of(first - 1) == (-1, -1)
-            assert broker.partition(1).end_offset_for_epoch(now).epoch == -1  # It has no records.
+            assert await end_of(first - 1) == (first - 1, 0)
+            assert await end_of(-1) == (-1, -1)
+            assert broker.partition(1).end_offset_for_epoch(now).start == 0  # It has no records.
 
     run_simulated(main)
