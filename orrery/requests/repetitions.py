@@ -25,6 +25,9 @@ REGULAR_SHARE_MIN = 0.75
 """The share of a poller's intervals that are regular. A worker does not pause after it has found a job."""
 SOURCE_DISTANCE_MAX = 100
 """The number of reads before a loop among which its source is searched."""
+EARLY_EXECUTIONS_MAX = 3
+"""The number of a loop's reads that may precede its source, as that of the current user precedes a list of authors.
+It is below REPETITIONS_MIN, so those reads never count as a loop."""
 
 
 class Shape(NamedTuple):
@@ -138,8 +141,10 @@ def _find_loops_in_scope(reads: Sequence[Execution]) -> Iterator[tuple[Shape, Lo
         first = repeated[0]
         if len(repeated) < REPETITIONS_MIN or reads[first].is_poll:
             continue
-        preceding = reads[max(0, first - SOURCE_DISTANCE_MAX) : first]
-        for source in dict.fromkeys(read.shape for read in reversed(preceding)):
+        candidates: list[Execution] = []
+        for start in repeated[: EARLY_EXECUTIONS_MAX + 1]:
+            candidates += reversed(reads[max(0, start - SOURCE_DISTANCE_MAX) : start])
+        for source in dict.fromkeys(read.shape for read in candidates):
             counts_by_source_execution = Counter(bisect(positions[source], position) for position in repeated)
             repetitions = max(counts_by_source_execution.values())
             if repetitions >= REPETITIONS_MIN:

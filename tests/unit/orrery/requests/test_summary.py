@@ -57,6 +57,8 @@ def encode(requests):
     [
         (entries("Laaaaa"), {"a": (5, "p:Get L")}),
         (entries(("SL" + "ab" * 6) * 5), {"a": (6, "p:Get L"), "b": (6, "p:Get L")}),
+        (entries("aLaaaaa"), {"a": (5, "p:Get L")}),
+        (entries("aLaaaa"), {}),
         (entries("Laaaa"), {}),
         (entries("aaaaaa"), {}),
         (entries("SLa" * 6), {}),
