@@ -53,6 +53,7 @@ class Execution(NamedTuple):
     connection: tuple[str, str]
     """The node, and the client's address."""
     trace_id: str
+    is_statement: bool
     is_lookup: bool
     """Whether it reads a named resource."""
     is_poll: bool

@@ -4,6 +4,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import lru_cache
+from itertools import chain
 from operator import attrgetter
 
 import msgspec
@@ -71,6 +72,7 @@ def summarize(executions: Iterable[Execution], *, excludes_polling: bool = False
     for position, execution in enumerate(ordered):
         ordered[position] = execution._replace(shape=merged[execution.shape], is_poll=position in polls)
     loops = find_loops(ordered)
+    _share_batch_durations(ordered)
     selected = [each for each in ordered if each.is_selected]
     kept = [each for each in selected if not (each.is_poll and excludes_polling)]
 
@@ -100,10 +102,30 @@ def _to_execution(entry: LogEntry, *, is_selected: bool) -> Execution:
         shape=shape,
         connection=(entry.node, entry.connection),
         trace_id=statement.trace_id if statement else "",
+        is_statement=statement is not None,
         is_lookup=entry.access == "read" and bool(entry.resources),
         is_poll=entry.is_poll,
         is_selected=is_selected,
     )
+
+
+def _share_batch_durations(ordered: list[Execution]) -> None:
+    """Divides the time of each query or pipeline among its statements, whose results the server sends together."""
+    batches = defaultdict[object, list[list[int]]](list)
+    end_times: dict[object, float] = {}
+    for position, execution in enumerate(ordered):
+        if execution.is_statement:
+            connection = execution.connection
+            if execution.time >= end_times.get(connection, execution.time):
+                batches[connection].append([])
+            batches[connection][-1].append(position)
+            end_times[connection] = execution.time + execution.duration_s
+    for batch in chain.from_iterable(batches.values()):
+        first = ordered[batch[0]]
+        last = ordered[batch[-1]]
+        share_s = round((last.time - first.time + last.duration_s) / len(batch), 6)
+        for position in batch:
+            ordered[position] = ordered[position]._replace(duration_s=share_s)
 
 
 @lru_cache(maxsize=4096)

@@ -80,6 +80,14 @@ def test_keys_are_grouped_by_pattern():
     assert counts == {"user/*": 5, "cart:*:items": 2, "orders": 1, "flag:a": 1, "flag:b": 1}
 
 
+def test_the_statements_of_one_query_share_its_time():
+    requests = entries("abcde", step_s=0, trace_id="1")
+    requests[-1].time = 0.001
+    summary = summary_of(requests)
+    assert {group.request: group.total_s for group in summary.groups} == dict.fromkeys("abcd", 0.00025) | {"e": 0.001}
+    assert summary.traces[0].total_s == 0.002
+
+
 def test_polling_is_excluded():
     irregular = entries("ccccc")
     for index, entry in enumerate(irregular):
