@@ -20,6 +20,9 @@ PATTERNS_MAX = 3
 
 _WORD = re.compile(r"[^\W_]++")
 _SEPARATORS = ":/"
+_ADDRESS_SEGMENT = re.compile(r"(?<![^:/])[^:/@]*+@[^:/]*+")
+_GENERATED_WORD = re.compile(r"\d|[b-df-hj-np-tv-xz]{6}", re.IGNORECASE)
+"""A digit, or more consecutive consonants than ordinary words have."""
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -130,8 +133,9 @@ def _share_batch_durations(ordered: list[Execution]) -> None:
 
 @lru_cache(maxsize=4096)
 def _key_pattern(name: str) -> str:
-    """Returns a name with `*` for each UUID, date and word that contains a digit."""
-    return _WORD.sub(lambda word: word[0] if word[0].isalpha() else "*", without_generated_parts(name))
+    """Returns a name with `*` for each UUID, date, email address and word that looks generated."""
+    pattern = _ADDRESS_SEGMENT.sub("*", without_generated_parts(name))
+    return _WORD.sub(lambda word: "*" if _GENERATED_WORD.search(word[0]) else word[0], pattern)
 
 
 def _merge_shapes(shapes: Collection[Shape]) -> dict[Shape, Shape]:

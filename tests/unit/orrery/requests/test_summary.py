@@ -80,6 +80,12 @@ def test_keys_are_grouped_by_pattern():
     assert counts == {"user/*": 5, "cart:*:items": 2, "orders": 1, "flag:a": 1, "flag:b": 1}
 
 
+def test_addresses_and_random_tokens_are_hidden():
+    names = ["reset:ann.lee@example.test:sent", "session:kqzhwpxmvbnrtyu", "healthchecks:subscriptions"]
+    shown = {name_of(group) for group in summary_of(entries(names)).groups}
+    assert shown == {"reset:*:sent", "session:*", "healthchecks:subscriptions"}
+
+
 def test_the_statements_of_one_query_share_its_time():
     requests = entries("abcde", step_s=0, trace_id="1")
     requests[-1].time = 0.001
