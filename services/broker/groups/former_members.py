@@ -33,8 +33,13 @@ class FormerMembers:
         return any(client_id == awaited_id for _, awaited_id in self.awaited)
 
     def on_offset_fetch(self, group: str, client_id: str) -> bool:
-        """Notes that a member has rejoined. Returns whether it was a member before the restore."""
+        """Notes that a member has rejoined. Returns whether it was a member before the restore.
+
+        Once all have rejoined and the wait has ended, the same client ID belongs to a new consumer.
+        """
         if (group, client_id) not in self._awaited:
+            return False
+        if self._awaited[group, client_id] <= 0 and asyncio.get_running_loop().time() >= self._deadline_s:
             return False
         self._awaited[group, client_id] -= 1
         return True
