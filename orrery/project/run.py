@@ -122,6 +122,8 @@ def run(
             from orrery.snapshots.failed_run import keep_failed_run
 
             signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)
+            with suppress(OperatorError):  # The save reports the nodes that remain down.
+                controller.request("heal")
             keep_failed_run(ClusterDirectory(controller.data_dir), argv)
         return code
     finally:

@@ -6,14 +6,14 @@ A restore unpacks the snapshot's backup into a checkpoint, which also verifies i
 import asyncio
 import shutil
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 
 from cluster.deployment.catalog import SERVICES
 from orrery.backup.repository import Repository, read_passphrase
 from orrery.backup.staging import sync_tree
 from orrery.backup.storage import FolderStorage
 from orrery.snapshots import checkpoints, store
-from orrery.snapshots.files import checkpoint_path, checkpoints_dir, require_saved, require_space_to_unpack
+from orrery.snapshots.files import checkpoint_path, remove_unneeded_checkpoints, require_saved, require_space_to_unpack
 from orrery.snapshots.folder import new_snapshot, remove_folder, reporting_damage, unpack
 from orrery.snapshots.store import Snapshot
 from plugin.errors import OperatorError
@@ -49,24 +49,32 @@ def delete_snapshot(directory: ClusterDirectory, name: str) -> None:
 
 
 def restore_snapshot(directory: ClusterDirectory, name: str) -> None:
-    """Replaces a running cluster's data. Unless the cluster is temporary, it first saves BEFORE_RESTORE."""
-    with _changing_snapshots(directory, store.BEFORE_RESTORE):
+    """Replaces a running cluster's data. Unless the cluster is temporary, it first saves the current data."""
+    undo_name = store.undo_name(name)
+    with _changing_snapshots(directory, undo_name):
         snapshot = store.find_snapshot(directory, name)
-        with directory.locked_state() as state, ExitStack() as on_failure:
-            if not state.is_temporary:
-                require_running_cluster(directory, state)
-            kept = _prepare_checkpoint(directory, state, name, snapshot)
-            fallback = ""
-            if not state.is_temporary:
-                on_failure.callback(_remove_files, directory, snapshot.checkpoint_id)
-                fallback = _save_before_restore(directory, state)
-            on_failure.pop_all()
-        checkpoints.restore_checkpoint(directory, snapshot.checkpoint_id, keep=kept, fallback=fallback)
-        if not state.is_temporary:
-            # This includes the files that an interrupted restore has left.
-            shutil.rmtree(checkpoints_dir(directory))
+        state = directory.require_state()
+        if state.is_temporary:
+            kept = _restore(directory, name, snapshot, "")
+        else:
+            require_running_cluster(directory, state)
+            try:
+                kept = _restore(directory, name, snapshot, undo_name)
+            except (OperatorError, OSError):  # After Ctrl-C, a node may still be reading the files.
+                remove_unneeded_checkpoints(directory)
+                raise
+            remove_unneeded_checkpoints(directory)
     if kept:
         print_error(f"{name} has no data of {', '.join(kept)}, which kept the current data")
+
+
+def _restore(directory: ClusterDirectory, name: str, snapshot: Snapshot, undo_name: str) -> list[str]:
+    """Returns the services that have kept their data. Without `undo_name`, the current data is not saved."""
+    with directory.locked_state() as state:
+        kept = _prepare_checkpoint(directory, state, name, snapshot)
+        fallback = _save_current_data(directory, state, undo_name) if undo_name else ""
+    checkpoints.restore_checkpoint(directory, snapshot.checkpoint_id, keep=kept, fallback=fallback)
+    return kept
 
 
 @contextmanager
@@ -92,15 +100,15 @@ def _checkpoint_id(directory: ClusterDirectory, name: str) -> str:
     return ""
 
 
-def _save_before_restore(directory: ClusterDirectory, state: ClusterState) -> str:
-    """Saves the snapshot BEFORE_RESTORE, and returns the ID of its checkpoint, whose files then exist."""
+def _save_current_data(directory: ClusterDirectory, state: ClusterState, name: str) -> str:
+    """Saves a snapshot before a restore, and returns the ID of its checkpoint, whose files then exist."""
     try:
-        with new_snapshot(directory, store.snapshot_path(directory, store.BEFORE_RESTORE)) as snapshot:
-            _prepare_checkpoint(directory, state, store.BEFORE_RESTORE, snapshot)
+        with new_snapshot(directory, store.snapshot_path(directory, name)) as snapshot:
+            _prepare_checkpoint(directory, state, name, snapshot)
             checkpoints.set_savepoints(directory, state, snapshot.checkpoint_id)
     except OperatorError as error:
         raise OperatorError(
-            f"nothing was restored, because the current data cannot be saved as {store.BEFORE_RESTORE}: {error}\n"
+            f"nothing was restored, because the current data cannot be saved as {name}: {error}\n"
             "If nodes are down, `orrery up` starts them. `orrery reset` deletes the data, and keeps the snapshots."
         ) from error
     return snapshot.checkpoint_id

@@ -163,6 +163,8 @@ def _call_live_cluster(
         )
     except Unreachable as error:
         raise _NeedsRestart(f"{name} does not respond: {error}; see `orrery status`") from error
+    if response.status == 404:
+        raise OperatorError("an earlier release has started the cluster; run `orrery down` and `orrery up`")
     if response.status != 200:
         error_type = _NeedsRestart if response.status == NOT_RESTORED else OperatorError
         raise error_type(response.body.decode(errors="replace").strip())

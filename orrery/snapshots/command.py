@@ -46,7 +46,7 @@ def run(action: str, data_dir: str, json: bool, name: str = "", yes: bool = Fals
         if not directory.require_state().is_temporary:
             if not confirm(f"This replaces the data in {directory.root} with the snapshot {name}.", yes=yes):
                 return 1
-            message += f" `orrery snapshot restore {store.BEFORE_RESTORE}` undoes this."
+            message += f" `orrery snapshot restore {store.undo_name(name)}` undoes this."
         actions.restore_snapshot(directory, name)
     print(json_module.dumps(row) if json else message)
     return 0

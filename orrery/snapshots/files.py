@@ -109,6 +109,12 @@ def remove_marker(directory: ClusterDirectory) -> None:
     failpoint(RESTORE_STEP)
 
 
+def remove_unneeded_checkpoints(directory: ClusterDirectory) -> None:
+    """Deletes the files of all checkpoints, unless an interrupted restore needs them. The savepoints remain."""
+    if not (checkpoints_dir(directory) / _MARKER).exists():
+        shutil.rmtree(checkpoints_dir(directory), ignore_errors=True)
+
+
 def restore_node_files(directory: ClusterDirectory, node: str, checkpoint_id: str) -> None:
     """Gives a stopped node its files from a checkpoint, or an empty directory if the checkpoint has none."""
     failpoint(RESTORE_STEP)

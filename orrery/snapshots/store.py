@@ -22,6 +22,8 @@ START = "start"
 """The snapshot of a temporary cluster's state after its seed steps, and the ID of that state's checkpoint."""
 BEFORE_RESTORE = "before-restore"
 """The snapshot of the state that the last restore replaced. Temporary clusters do not save it."""
+BEFORE_UNDO = "before-undo"
+"""The snapshot of the state that a restore of BEFORE_RESTORE replaced."""
 RECORD_FILE = "snapshot.json"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
@@ -39,6 +41,11 @@ class Snapshot(msgspec.Struct, frozen=True):
     backup: str = ""
     """The name of the backup. It is empty if the snapshot is only a name for the checkpoint START."""
     size_bytes: int | None = None
+
+
+def undo_name(restored: str) -> str:
+    """Returns the name under which a restore saves the current state. It is never that of the restored snapshot."""
+    return BEFORE_UNDO if restored == BEFORE_RESTORE else BEFORE_RESTORE
 
 
 def is_valid_name(name: str) -> bool:

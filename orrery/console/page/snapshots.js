@@ -7,7 +7,7 @@ import { DataList } from "./list.js";
 
 const PATH = "api/snapshots";
 const RESTORE_TEXT = "This replaces the data of all services, and can close the connections of applications. "
-  + "A persistent cluster first saves its current data as the snapshot before-restore.";
+  + "A persistent cluster first saves its current data as the snapshot before-restore, or before-undo if you restore that one.";
 
 const formatTime = ({ time }) => time === null ? "–" : new Date(time).toLocaleString("sv-SE");  // This locale has the order of ISO 8601.
 const formatSize = ({ size_bytes: size }) => size === null ? "–" : bytes(size);

@@ -138,8 +138,13 @@ def test_a_reset_cluster_equals_a_new_one(subject):
 
 
 def test_a_restore_after_only_reads_restarts_nothing(subject):
+    def count_restarts():
+        starts = subject.count_starts()
+        run(subject.apis, READS)
+        subject.restore()
+        return subject.count_starts() - starts
+
     subject.restore()
-    starts = subject.count_starts()
-    run(subject.apis, READS)
-    subject.restore()
-    assert subject.count_starts() - starts == {}
+    # A service's periodic cleanup, such as that of search's tombstones, is a change too, and can fall into any round.
+    rounds = [count_restarts() for _ in range(3)]
+    assert rounds[0] & rounds[1] & rounds[2] == {}

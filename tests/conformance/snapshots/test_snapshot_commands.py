@@ -10,6 +10,7 @@ from contextlib import closing
 import pytest
 
 from orrery.backup.storage import FolderStorage
+from orrery.snapshots import actions, checkpoints
 from orrery.snapshots.actions import restore_snapshot, save_snapshot
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
@@ -67,9 +68,24 @@ def test_a_restore_can_be_undone_and_keeps_addresses_and_keys(folder):
     assert_everywhere(env, b"second")
 
     rows = orrery_json("snapshot", "list", "--data-dir", folder)
-    assert [row["name"] for row in rows] == ["before-restore", "seeded"]
+    assert [row["name"] for row in rows] == ["before-restore", "before-undo", "seeded"]
     assert len(orrery_json("backup", "list", folder / "snapshots/before-restore")) == 1
     assert not list(folder.glob("config/orrery-checkpoints/*"))
+
+
+def test_a_failed_undo_can_be_repeated(folder, monkeypatch):
+    def fail(*_, **__):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    env = environment(folder)
+    write_everywhere(env, b"precious")
+    snapshot(folder, "restore", "seeded", "--yes")
+    monkeypatch.setattr(checkpoints, "restore_checkpoint", fail)
+    with pytest.raises(OSError, match="No space"):
+        actions.restore_snapshot(ClusterDirectory(str(folder)), "before-restore")
+    assert not list(folder.glob("config/orrery-checkpoints/*"))
+    snapshot(folder, "restore", "before-restore", "--yes")
+    assert_everywhere(env, b"precious")
 
 
 def test_a_bad_name_or_a_damaged_snapshot_changes_nothing(folder):
