@@ -85,7 +85,7 @@ class Service(Generic[ConfigT]):
         return {}
 
     def count_changes(self) -> int:
-        """Returns a number that grows whenever the service's data may have changed."""
+        """Returns a number that grows whenever the service's data may have changed, or UNKNOWN_COUNT."""
         return self.process.clock_offset.move_count
 
     def hand_over(self) -> object:

@@ -541,7 +541,8 @@ class Supervisor:
 
     def require_free_ports(self, state: ClusterState, nodes: Sequence[Node]) -> None:
         """Raises OperatorError that names the first port of these nodes that is in use, and its owner."""
-        self.wait_for_servers(state, [node.name for node in nodes])  # A server outlives its killed node for a moment.
+        # A server keeps its port for a moment after its node was killed.
+        self.wait_for_servers(state, [node.name for node in nodes])
         if conflicts := list(find_standard_port_conflicts(self.directory, state, nodes)):
             raise OperatorError("\n".join(conflicts))
         problem = _find_port_problem(state, nodes)
