@@ -53,9 +53,9 @@ class SavedServerState:
     def roll_back(self) -> None:
         """Undoes the changes with replicated commands. Later scripts stay, because clients remember loading them."""
         node = self._node
-        for name, text in self._settings.items():
-            if node.settings.get_text(name) != text:
-                _run_commands(node, [(b"CONFIG", b"SET", name.encode(), text)])
+        for setting, text in self._settings.items():
+            if node.settings.get_text(setting) != text:
+                _run_commands(node, [(b"CONFIG", b"SET", setting.encode(), text)])
         users = node.users.by_name  # They are compared after the settings, because `requirepass` changes one.
         commands: list[Argv] = [(b"ACL", b"DELUSER", name) for name in users if name not in self._users]
         for name, set_user in self._users.items():

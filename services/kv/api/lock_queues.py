@@ -100,8 +100,9 @@ class LockQueues:
                     return AcquiredEntry(entry, status.revision)
                 # The entry was deleted. Recreate it at the end of the queue, unless the lease has also expired.
             except BaseException as error:
-                is_rolled_back = isinstance(error, RequestRejected) and error.refusal is ROLLED_BACK
-                if self._scope is not None and not is_rolled_back:
+                if isinstance(error, RequestRejected) and error.refusal is ROLLED_BACK:
+                    raise
+                if self._scope is not None:
                     removal = self._remove_abandoned_entry(name, lease, entering, owns_lease=owns_lease)
                     self._scope.spawn(removal, name="withdraw")
                 raise
