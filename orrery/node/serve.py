@@ -15,9 +15,6 @@ from cluster.service import Service, ServiceConfig
 from cluster.service.colocation import StartupCoordinator
 from cluster.service.runner import ServiceRunner, open_runtime
 from orrery.node.log_file import LogFile
-from orrery.snapshots.live import LiveCluster
-from orrery.snapshots.pages import SnapshotPages
-from plugin.local.state import ClusterDirectory
 from plugin.value_files import resolve_value_files
 from runtime.config import PREFIX, iter_values, load
 from runtime.logs import LOG_IDENTITY, configure_logs
@@ -150,6 +147,11 @@ async def _run_nodes(loaded: Sequence[LoadedService], stop: StopSignal, cluster_
     live = None
     snapshot_pages = None
     if cluster_dir is not None:
+        # Imported lazily: only the nodes of a local cluster have snapshots.
+        from orrery.snapshots.live import LiveCluster
+        from orrery.snapshots.pages import SnapshotPages
+        from plugin.local.state import ClusterDirectory
+
         directory = ClusterDirectory(str(cluster_dir))
         if first_config.clock.single_process:
             colocation = StartupCoordinator(_service_needs([kind.name for kind, _ in loaded]), stop)

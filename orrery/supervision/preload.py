@@ -15,7 +15,13 @@ from cluster.deployment.catalog import config_class, service_class
 from cluster.deployment.topology import Node
 from runtime import config
 
-_COMMON_MODULES = ("orrery.node.serve", "encodings.idna", "encodings.utf_8_sig")
+_COMMON_MODULES = (
+    "orrery.node.serve",
+    "orrery.snapshots.live",
+    "orrery.snapshots.pages",
+    "encodings.idna",
+    "encodings.utf_8_sig",
+)
 """The modules that every node needs. Python loads the codecs on first use, for host names and configuration files."""
 
 
